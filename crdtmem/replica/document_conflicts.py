@@ -4,7 +4,7 @@ Updates of a document never compete as entries. Its conflicts are displaced valu
 ``yjs_displaced``), which show only when the document is merged. The first listing of a space merges
 its documents. From then on, writes note their keys, and a listing merges just these.
 
-The index holds one row for each present conflict, and at most ``_MOST_CHANGED`` keys of a space.
+The index holds one row for each present conflict, and at most ``MOST_CHANGED`` keys of a space.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 from collections.abc import Generator, Iterable, Iterator
 from copy import deepcopy
-from typing import Any, Final, NamedTuple
+from typing import Any, NamedTuple
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.codes import DOCUMENT
@@ -22,11 +22,9 @@ from crdtmem.crdt.datatypes.yjs_format import Deletions, ItemId, parse
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.slices import finish
-from crdtmem.crdt.table_walks import TableViews
+from crdtmem.crdt.table import Table
+from crdtmem.replica.conflict_index import MOST_CHANGED, ConflictIndex
 from crdtmem.replica.read_results import describe
-
-_MOST_CHANGED: Final = 10_000
-"""If more documents of a space change between two listings, all of them are merged again."""
 
 
 class DocumentRow(NamedTuple):
@@ -37,24 +35,13 @@ class DocumentRow(NamedTuple):
     siblings: list[dict[str, Any]]
 
 
-class DocumentConflicts:
-    """The conflicts of a state's documents. Call ``catch_up`` before reading ``held``."""
+class DocumentConflicts(ConflictIndex[list[DocumentRow], dict[str, object]]):
+    """The conflicts of a state's documents: ``held`` has their rows.
 
-    def __init__(self, views: TableViews) -> None:
-        self._views = views
-        self.held: dict[SpaceName, dict[str, list[DocumentRow]]] = {}
-        """The conflicts by space and key, without the documents that have none."""
-        # The spaces whose documents are all in ``held`` or in ``_changed``, or have no conflict.
-        self._known: set[SpaceName] = set()
-        self._unknown: dict[SpaceName, None] = {}
-        self._spaces_taken = 0
-        # Each change has an object of its own, which shows a further change during a merge.
-        self._changed: dict[SpaceName, dict[str, object]] = {}
+    Each change of a key has an object of its own, which shows a further change during a merge.
+    """
 
-    def forget(self) -> None:
-        """Drop everything, after the tables were replaced."""
-        self.held, self._known, self._unknown, self._changed = {}, set(), {}, {}
-        self._spaces_taken = 0
+    _datatype = DOCUMENT
 
     def note(self, segment: Segment) -> None:
         """Note published changes of documents. Their rows go at once: they may be erased."""
@@ -69,27 +56,13 @@ class DocumentConflicts:
                 if key in held:
                     # The key stays for a listing that is under way.
                     held[key] = []
-        if size <= _MOST_CHANGED < len(changed):
-            self._known.remove(space)
-            self._unknown[space] = None
-            del self._changed[space]
+        if size <= MOST_CHANGED < len(changed):
+            self._drop_changes(space)
             self.held.pop(space, None)
 
-    def catch_up(self, space: SpaceName | None = None) -> Generator[None]:
-        """Merge the documents that have changed by now, in slices; of one space, or of all."""
-        if space is None:
-            spaces = self._views.state.index.spaces(DOCUMENT)
-            self._unknown.update(dict.fromkeys(spaces[self._spaces_taken :]))
-            self._spaces_taken = len(spaces)
-        for name in [*self._unknown, *self._changed] if space is None else [space]:
-            self._take(name)
-            for key in list(self._changed.get(name, ())):
-                yield from self._merge(name, key)
-            if not self._changed.get(name):
-                self._changed.pop(name, None)
-                if not self.held.get(name):
-                    self.held.pop(name, None)
-            yield
+    def _examine_changed(self, space: SpaceName) -> Generator[None]:
+        for key in list(self._changed.get(space, ())):
+            yield from self._merge(space, key)
 
     def rows(self, space: SpaceName, after: tuple[str, str]) -> Iterator[tuple[str, DocumentRow]]:
         """Yield the conflicts of a space beyond a key and a field, each with its key, in order."""
@@ -99,14 +72,10 @@ class DocumentConflicts:
                 if (key, row.field) > after:
                     yield key, deepcopy(row)
 
-    def _take(self, space: SpaceName) -> None:
-        """Note all documents of a space as changed, unless it is known. Files hold only a text."""
-        self._unknown.pop(space, None)
-        table = self._views.state.find(space, DOCUMENT)
-        if table is not None and space not in self._known:
-            self._known.add(space)
-            keys = self._views.of(table).slots
-            self._changed[space] = {key: object() for key in keys if file_of(key) is None}
+    def _note_all(self, table: Table) -> None:
+        """Note all documents of a table as changed. Files hold only a text."""
+        keys = self._views.of(table).slots
+        self._changed[table.space] = {key: object() for key in keys if file_of(key) is None}
 
     def _merge(self, space: SpaceName, key: str) -> Generator[None]:
         change = self._changed.get(space, {}).get(key)

@@ -4,7 +4,7 @@ Such forms lie in different fields, so ``Table.contested`` does not show them: s
 ``crdt.datatypes.member_clashes``. The first listing of a space examines its maps with nested or
 typed members. From then on, writes note their fields, and a listing examines just these.
 
-The index holds the paths of such names, and at most ``_MOST_CHANGED`` written fields of a space.
+The index holds the paths of such names, and at most ``MOST_CHANGED`` written fields of a space.
 """
 
 from __future__ import annotations
@@ -28,35 +28,21 @@ from crdtmem.crdt.field_order import are_any_paths
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import persons_of, with_persons
 from crdtmem.crdt.table import Table
-from crdtmem.crdt.table_walks import TableViews
 from crdtmem.crdt.version_vector import Observed
+from crdtmem.replica.conflict_index import MOST_CHANGED, ConflictIndex
 from crdtmem.replica.member_reading import MAP_TYPE, fields_at_and_below, holds_value
 from crdtmem.replica.read_results import SpaceReader, describe
-
-_MOST_CHANGED: Final = 10_000
-"""If more fields of a space change between two listings, all its maps are examined again."""
 
 _CODES: Final = tuple(MAP_TYPE.members_by_code)
 
 
-class MapClashes:
-    """The clashes in a state's maps. Call ``catch_up`` before reading ``held``."""
+class MapClashes(ConflictIndex[set[Path], set[tuple[str, Field | None]]]):
+    """The clashes in a state's maps: ``held`` has the paths that may hold several forms.
 
-    def __init__(self, views: TableViews) -> None:
-        self._views = views
-        self.held: dict[SpaceName, dict[str, set[Path]]] = {}
-        """The paths that may hold several forms, by space and key."""
-        # The spaces whose shared names are all in ``held``, or follow from ``_changed``.
-        self._known: set[SpaceName] = set()
-        self._unknown: dict[SpaceName, None] = {}
-        self._spaces_taken = 0
-        # Keys and fields; a key without a field stands for all its fields.
-        self._changed: dict[SpaceName, set[tuple[str, Field | None]]] = {}
+    A change is a key and a field; a key without a field stands for all its fields.
+    """
 
-    def forget(self) -> None:
-        """Drop everything, after the tables were replaced."""
-        self.held, self._known, self._unknown, self._changed = {}, set(), {}, {}
-        self._spaces_taken = 0
+    _datatype = MAP
 
     def note(self, segment: Segment) -> None:
         """Note published changes of maps."""
@@ -66,27 +52,15 @@ class MapClashes:
         changed = self._changed.setdefault(space, set())
         size = len(changed)
         changed.update(zip(segment.key_column, segment.fields, strict=False))
-        if size <= _MOST_CHANGED < len(changed):
-            self._known.remove(space)
-            self._unknown[space] = None
-            del self._changed[space]
+        if size <= MOST_CHANGED < len(changed):
+            self._drop_changes(space)
 
-    def catch_up(self, space: SpaceName | None = None) -> Generator[None]:
-        """Examine the maps that have changed by now, in slices; of one space, or of all."""
-        if space is None:
-            spaces = self._views.state.index.spaces(MAP)
-            self._unknown.update(dict.fromkeys(spaces[self._spaces_taken :]))
-            self._spaces_taken = len(spaces)
-        for name in [*self._unknown, *self._changed] if space is None else [space]:
-            self._take(name)
-            changed = self._changed.get(name, set())
-            for places in sliced([*changed]):
-                for key, field in places:
-                    yield from self._examine(name, key, field)
-                    changed.discard((key, field))
-                yield
-            if not self._changed.get(name):
-                self._changed.pop(name, None)
+    def _examine_changed(self, space: SpaceName) -> Generator[None]:
+        changed = self._changed.get(space, set())
+        for places in sliced([*changed]):
+            for key, field in places:
+                yield from self._examine(space, key, field)
+                changed.discard((key, field))
             yield
 
     def rows(
@@ -114,17 +88,12 @@ class MapClashes:
             for path, forms in clashes.items()
         }
 
-    def _take(self, space: SpaceName) -> None:
-        """Note all maps of a space with nested or typed members as changed, unless it is known."""
-        self._unknown.pop(space, None)
-        table = self._views.state.find(space, MAP)
-        if table is None or space in self._known:
-            return
-        self._known.add(space)
+    def _note_all(self, table: Table) -> None:
+        """Note all maps of a table with nested or typed members as changed."""
         packed = table.packed
         if packed is None or any(are_any_paths(part.fields or ()) for part in packed.columns()):
             slots = self._views.of(table).slots
-            self._changed[space] = {(key, None) for key in slots if are_any_paths(slots[key])}
+            self._changed[table.space] = {(key, None) for key in slots if are_any_paths(slots[key])}
 
     def _examine(self, space: SpaceName, key: str, field: Field | None) -> Generator[None]:
         """Add the paths at and above a field that hold several forms."""

@@ -61,7 +61,7 @@ def test_listing_merges_only_the_documents_that_changed(
 def test_documents_that_change_during_a_listing_are_listed(
     most: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(document_conflicts, "_MOST_CHANGED", most)
+    monkeypatch.setattr(document_conflicts, "MOST_CHANGED", most)
     node = KernelNode()
     _write(node, "a", 1, name=1)
     work = node.replica.document_conflicts.catch_up()

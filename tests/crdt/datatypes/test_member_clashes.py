@@ -279,7 +279,7 @@ def test_erasure_of_one_form_ends_the_clash_and_keeps_the_other(regions: Regions
 def test_clash_is_listed_after_many_writes_and_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(map_clashes, "_MOST_CHANGED", 3)
+    monkeypatch.setattr(map_clashes, "MOST_CHANGED", 3)
     with SyncMemory.open(f"sqlite:///{tmp_path}/a.db") as memory:
         tree = memory.space("s").map("k")
         nothing = tree.read().observed
