@@ -42,6 +42,7 @@ from crdtmem.runtime.history_expiry import hashed_name, read_space_beginnings
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 CHANGES_PER_PART: Final = 1_000
 """Most changes that one part of a feed holds."""
@@ -515,16 +516,13 @@ class Feed(ChangeReader):
 
 def _read_slice(store: Store, position: int, covered: VersionVector) -> _Slice:
     """Read some records after an ordinal; keep the batches that a vector does not cover."""
-    records: list[LogRecord] = []
-    examined = size = 0
-    for record in store.replay(after_ordinal=position):
-        position = record.ordinal
-        examined, size = examined + 1, size + len(record.data)
-        if record.kind == KIND_BATCH and record.last_sequence > covered.get(record.replica, 0):
-            records.append(record)
-        if examined >= _SLICE_RECORDS or size >= _SLICE_BYTES:
-            return _Slice(records, position, ended=False)
-    return _Slice(records, position, ended=True)
+    log = LogSlice(store, position, _SLICE_RECORDS, _SLICE_BYTES)
+    records = [
+        record
+        for record in log
+        if record.kind == KIND_BATCH and record.last_sequence > covered.get(record.replica, 0)
+    ]
+    return _Slice(records, log.position, ended=not log.is_full)
 
 
 def _locate(

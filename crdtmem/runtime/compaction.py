@@ -35,6 +35,7 @@ from crdtmem.replica.install_snapshot import Kind
 from crdtmem.runtime.executor import Executor, InStore, Procedure
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 COMPACTED: Final = "compacted"
 """The metadata with the position up to which the log is compacted."""
@@ -77,14 +78,7 @@ def read_slice(store: Store, after: int, most_records: int | None = None) -> lis
 
     ``most_records`` replaces the limit on records; the limit on bytes always holds.
     """
-    records: list[LogRecord] = []
-    size = 0
-    for record in store.replay(after_ordinal=after):
-        records.append(record)
-        size += len(record.data)
-        if len(records) >= (most_records or SLICE_RECORDS) or size >= SLICE_BYTES:
-            break
-    return records
+    return [*LogSlice(store, after, most_records or SLICE_RECORDS, SLICE_BYTES)]
 
 
 def compact(executor: Executor, begins: VersionVector) -> Procedure[None]:

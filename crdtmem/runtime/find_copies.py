@@ -16,6 +16,7 @@ from crdtmem.crdt.redaction import is_redacted
 from crdtmem.replica.retried_writes import Retried, RetriedWrites
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 _SLICE_RECORDS: Final = 200
 _SLICE_BYTES: Final = 1 << 18
@@ -39,14 +40,11 @@ class CopySearch:
         self.ended = True
         if self._after is None:
             return
-        size = 0
-        for count, record in enumerate(store.replay(after_ordinal=self._after), 1):
-            self._after, size = record.ordinal, size + len(record.data)
+        log = LogSlice(store, self._after, _SLICE_RECORDS, _SLICE_BYTES)
+        for record in log:
             if (batch := _batch_of(record)) is not None:
                 self.writes.note(batch)
-            if count == _SLICE_RECORDS or size >= _SLICE_BYTES:
-                self.ended = False
-                return
+        self._after, self.ended = log.position, not log.is_full
 
     def _read_identities(self, store: Store) -> None:
         """Read the batch of the next dot, for the operation ids and the start of the search."""

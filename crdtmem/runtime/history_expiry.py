@@ -41,6 +41,7 @@ from crdtmem.runtime.executor import Executor, InStore, Pause, Procedure, Rewrit
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.arrivals import Arrivals
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 SPACES_BEGIN: Final = "spaces begin"
 """The metadata with the beginning of each shortened space's history."""
@@ -241,8 +242,9 @@ class _Survey:
 
     def step(self, store: Store) -> bool:
         """Read a slice of the log; return whether it was the last one. Raises ``StoreError``s."""
-        examined, size, arrivals = 0, 0, Arrivals(store)
-        for record in store.replay(after_ordinal=self._position):
+        arrivals = Arrivals(store)
+        log = LogSlice(store, self._position, _SLICE_RECORDS, _SLICE_BYTES)
+        for record in log:
             arrived_at_us = arrivals.corrected_us(record.ordinal, record.arrived_at_us)
             self._stop_before(arrived_at_us)
             if not self._following:
@@ -250,9 +252,8 @@ class _Survey:
             if self._feed(record):
                 self.ordinals.append(record.ordinal)
             self._position, self.arrived_at_us = record.ordinal, arrived_at_us
-            examined, size = examined + 1, size + len(record.data)
-            if examined >= _SLICE_RECORDS or size >= _SLICE_BYTES:
-                return False
+        if log.is_full:
+            return False
         for days in list(self._following):
             self._stop(days)
         return True

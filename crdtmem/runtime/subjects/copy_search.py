@@ -32,6 +32,7 @@ from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.slices import Slicer
 from crdtmem.store import Store
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 _SLICE_RECORDS: Final = 200
 _SLICE_BYTES: Final = 1 << 20
@@ -127,15 +128,12 @@ async def read_log(
     seen = VersionVector()
 
     def read_slice(store: Store, after: int) -> int | None:
-        size = 0
-        for count, record in enumerate(store.replay(after_ordinal=after), 1):
+        log = LogSlice(store, after, _SLICE_RECORDS, _SLICE_BYTES)
+        for record in log:
             if record.kind == KIND_BATCH:
                 note(record.data)
                 seen.join({record.replica: record.last_sequence})
-            size += len(record.data)
-            if count == _SLICE_RECORDS or size >= _SLICE_BYTES:
-                return record.ordinal
-        return None
+        return log.position if log.is_full else None
 
     position: int | None = 0
     while position is not None and not (through and seen.dominates(through)):

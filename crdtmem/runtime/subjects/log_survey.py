@@ -66,6 +66,7 @@ from crdtmem.runtime.executor import InStore, Pause, Procedure
 from crdtmem.runtime.subjects.dropped_names import NAMING_SPACES, superseded_names
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH, content_digest
+from crdtmem.store.log_slice import LogSlice
 
 _SLICE_RECORDS: Final = 200
 _SLICE_BYTES: Final = 1 << 20
@@ -143,9 +144,8 @@ class LogSurvey:
     def step(self, store: Store, through: int) -> bool:
         """Read a slice of the log up to an ordinal; return whether it was the last one."""
         after, dots, markers = self._position, dict[int, range](), list[int]()
-        examined = size = 0
-        is_last = True
-        for record in store.replay(after_ordinal=after):
+        log = LogSlice(store, after, _SLICE_RECORDS, _SLICE_BYTES)
+        for record in log:
             if record.ordinal > through:
                 break
             self._feed(record)
@@ -156,12 +156,8 @@ class LogSurvey:
             else:
                 markers.append(record.ordinal)
             self._position = record.ordinal
-            examined, size = examined + 1, size + len(record.data)
-            if examined >= _SLICE_RECORDS or size >= _SLICE_BYTES:
-                is_last = False
-                break
         self.stretches.append(_LogRange(after, self._position, dots, markers))
-        return is_last
+        return not log.is_full
 
     def _feed(self, record: LogRecord) -> None:
         is_batch = record.kind == KIND_BATCH

@@ -17,6 +17,7 @@ from crdtmem.crdt.table import State
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.store import LogRecord, Store
 from crdtmem.store.base import KIND_BATCH
+from crdtmem.store.log_slice import LogSlice
 
 _RECORDS_AT_ONCE: Final = 1_000
 _BYTES_AT_ONCE: Final = 1 << 20
@@ -52,13 +53,9 @@ def _read_slice[T](
     store: Store, find: Callable[[LogRecord], Iterable[T]], after: int
 ) -> tuple[list[T], int | None]:
     """Return what ``find`` returns for the next records, and where to go on."""
-    found, size = list[T](), 0
-    for number, record in enumerate(store.replay(after_ordinal=after), 1):
-        found += find(record)
-        size += len(record.data)
-        if number == _RECORDS_AT_ONCE or size >= _BYTES_AT_ONCE:
-            return found, record.ordinal
-    return found, None
+    log = LogSlice(store, after, _RECORDS_AT_ONCE, _BYTES_AT_ONCE)
+    found = [item for record in log for item in find(record)]
+    return found, log.position if log.is_full else None
 
 
 def entries_of(record: LogRecord, is_wanted: Choice) -> Iterator[Logged]:
