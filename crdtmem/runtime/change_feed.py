@@ -37,6 +37,7 @@ from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import Closed, HistoryGap, LimitExceeded, WrongShard
 from crdtmem.replica.changes import ChangeReader, Lagging, Part
 from crdtmem.replica.shard import Shard
+from crdtmem.replica.wait_queue import lost_in
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.history_expiry import hashed_name, read_space_beginnings
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
@@ -206,7 +207,7 @@ class Feed(ChangeReader):
                 f"a cursor of {len(self._vector)} replicas, the limit is {_CURSOR_REPLICAS}",
                 hint="pass a cursor as a feed gave it out",
             )
-        cut = beyond_cuts(self._vector, self._runtime.engine.replica.inbox.ends)
+        cut = lost_in(self._vector, self._runtime.engine.replica.inbox.ends)
         if cut:
             raise _invalid_cursor_error(
                 self._vector, cut, "was cut off when its replica was evicted"
@@ -588,13 +589,6 @@ def _gap(
         resume=str(Context(resume)),
         missing=[list(span) for span in missing],
     )
-
-
-def beyond_cuts(vector: VersionVector, ends: Mapping[int, int]) -> dict[int, int]:
-    """Return the final cuts, by replica, that a vector exceeds."""
-    return {
-        replica: ends[replica] for replica, last in vector.items() if last > ends.get(replica, last)
-    }
 
 
 def resumed(vector: VersionVector, ends: Mapping[int, int]) -> VersionVector:
