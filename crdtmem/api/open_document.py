@@ -21,6 +21,7 @@ once. Any difference gives another client id.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
 from typing import Any, Final
@@ -311,11 +312,7 @@ def _common_prefix_and_suffix(old: str, new: str) -> tuple[int, int]:
 
 def _largest_equal_size(most: int, is_equal: Callable[[int], bool]) -> int:
     """Return the largest size up to ``most`` for which ``is_equal`` holds, by binary search."""
-    low, high = 0, most
-    while low < high:
-        middle = (low + high + 1) // 2
-        low, high = (middle, high) if is_equal(middle) else (low, middle - 1)
-    return low
+    return bisect_left(range(1, most + 1), True, key=lambda size: not is_equal(size))
 
 
 def whole_value_update(

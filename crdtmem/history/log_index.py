@@ -470,14 +470,7 @@ class LogIndex:
         return self._waypoints[at] if at < len(self._waypoints) else self.position
 
     def _count_fitting(self, fits: Callable[[Waypoint], bool]) -> int:
-        low, high = 0, len(self._waypoints)
-        while low < high:
-            middle = (low + high) // 2
-            if fits(self._waypoint(self._waypoints[middle])):
-                low = middle + 1
-            else:
-                high = middle
-        return low
+        return bisect_left(self._waypoints, True, key=lambda at: not fits(self._waypoint(at)))
 
     def _waypoint(self, ordinal: int) -> Waypoint:
         data = self._rows.get(_WAYPOINT, 0, ordinal)

@@ -7,6 +7,7 @@ has not acknowledged. Older samples are kept further apart, so the lag is exact 
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Mapping
 from typing import Final
 
@@ -46,11 +47,6 @@ class LagClock:
         return {} if lacked is None else lacked[1]
 
     def _first_beyond(self, acknowledged: VersionVector) -> tuple[int, VersionVector] | None:
-        low, high = 0, len(self._samples)
-        while low < high:
-            middle = (low + high) // 2
-            if acknowledged.dominates(self._samples[middle][1]):
-                low = middle + 1
-            else:
-                high = middle
-        return None if low == len(self._samples) else self._samples[low]
+        samples = self._samples
+        at = bisect_left(samples, True, key=lambda sample: not acknowledged.dominates(sample[1]))
+        return None if at == len(samples) else samples[at]
