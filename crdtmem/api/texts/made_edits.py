@@ -12,7 +12,7 @@ from typing import Any
 
 import pycrdt
 
-from crdtmem.api.texts.words import Edit, edits
+from crdtmem.api.texts.words import Edit, apply_edits, edits
 from crdtmem.crdt.datatypes.yjs_updates import absorb, materialise
 
 
@@ -66,16 +66,8 @@ def edits_of_values(made: list[Edit], old: str, new: str) -> list[Edit]:
     added = [edit for edit in made if not _touches(edit, [*kept, *changing])]
     found = sorted(kept + added)
     # The comparison may have aligned equal passages otherwise than the program did.
-    return found if _applied(old, found) == new else whole
+    return found if apply_edits(old, found) == new else whole
 
 
 def _touches(edit: Edit, others: list[Edit]) -> bool:
     return any(edit.start <= other.end and other.start <= edit.end for other in others)
-
-
-def _applied(old: str, changes: list[Edit]) -> str:
-    parts, position = list[str](), 0
-    for start, end, text in changes:
-        parts += old[position:start], text
-        position = end
-    return "".join([*parts, old[position:]])
