@@ -26,6 +26,7 @@ from typing import Any, Final
 
 import msgpack
 
+from crdtmem.crdt.batch import array_header
 from crdtmem.crdt.codec import UNDECODABLE, pack
 from crdtmem.errors import FrameTooLarge, InvalidValue, MalformedFrame
 
@@ -237,13 +238,7 @@ def frame_head(size_bytes: int) -> bytes:
 
 def encode_array(count: int, encoded: Iterable[bytes | bytearray]) -> bytes:
     """Return the encoding of an array whose ``count`` items are already encoded."""
-    if count < 16:
-        head = bytes((0x90 | count,))
-    elif count < 1 << 16:
-        head = b"\xdc" + count.to_bytes(2, "big")
-    else:
-        head = b"\xdd" + count.to_bytes(4, "big")
-    return b"".join((head, *encoded))
+    return b"".join((array_header(count), *encoded))
 
 
 class SelfEncoded:
