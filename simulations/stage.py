@@ -484,6 +484,13 @@ class Stage(ABC):
             raise SafetyViolation("expectation", f"this does not hold: {sentence}")
         self.say(f"this holds: {sentence}")
 
+    def expect_value(
+        self, whom: Whom, key: str, value: Any, sentence: str, *, datatype: str = "register"
+    ) -> None:
+        """``expect`` that each of some machines reads a value under a key."""
+        for machine in self.named(whom):
+            self.expect(self.read(machine, key, datatype) == value, f"on {machine}, {sentence}")
+
 
 # ---------------------------------------------------------------------- scenarios
 

@@ -48,11 +48,12 @@ def clock_ahead_and_corrected(stage: Stage) -> None:
         stage.correct_clock(region)
         _write_for(stage, region, "lock", 20)
         stage.run(19)
-        shown = [stage.read(one, "lock") for one in _REGIONS]
-        stage.expect(shown == ["alive"] * 3, "after the correction, a lock of 20 s lasts for 19 s")
+        stage.expect_value(
+            _REGIONS, "lock", "alive", "after the correction, a lock of 20 s lasts for 19 s"
+        )
         stage.run(30)
-    carts = [stage.read(one, f"cart of {region}") for one in _REGIONS for region in _REGIONS]
-    stage.expect(carts == ["alive"] * 9, "every region has every cart")
+    for region in _REGIONS:
+        stage.expect_value(_REGIONS, f"cart of {region}", "alive", "the cart is kept")
 
 
 @scenario("A node starts a month in the past", simulator_only=_SHARED_CLOCK)
@@ -76,8 +77,9 @@ def clock_behind_after_restart(stage: Stage) -> None:
     stage.run(5)
     stage.correct_clock("ap-southeast")
     stage.run(590)
-    shown = [stage.read(region, "session") for region in _REGIONS]
-    stage.expect(shown == ["alive"] * 3, "a session of ten minutes lasts for ten minutes")
+    stage.expect_value(
+        _REGIONS, "session", "alive", "a session of ten minutes lasts for ten minutes"
+    )
     stage.run(15)
     stage.expect(not stage.stores("eu-west", "session"), "the session is removed after them")
 
@@ -130,6 +132,5 @@ def prolonged_in_a_partition(stage: Stage) -> None:
     stage.heal()
     stage.agree()
     stage.run(25)
-    shown = [stage.read(region, "cart") for region in _REGIONS]
-    stage.expect(shown == ["alive"] * 3, "every region has the cart")
+    stage.expect_value(_REGIONS, "cart", "alive", "the prolonged cart is kept")
     stage.expect(not stage.stores("us-east", "forgotten"), "the other value is removed")

@@ -30,13 +30,10 @@ def clock_storm(stage: Stage) -> None:
     stage.say("us-east, a year ahead, writes; then ap-southeast, a year behind, which has seen it")
     stage.write("us-east", "word", "from the future")
     stage.run(5)
-    seen = stage.read("ap-southeast", "word")
-    stage.expect(seen == "from the future", "ap-southeast has seen the word")
+    stage.expect_value("ap-southeast", "word", "from the future", "the word has arrived")
     stage.write("ap-southeast", "word", "from the past")
     stage.run(5)
-    for machine in stage.machines:
-        shown = stage.read(machine, "word")
-        stage.expect(shown == "from the past", f"on {machine} the later value is shown")
+    stage.expect_value(stage.machines, "word", "from the past", "the later value is shown")
 
     for _ in range(8):
         stage.clock(stage.random.choice(stage.machines), jump_s=stage.random.uniform(-3600, 3600))

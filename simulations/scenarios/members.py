@@ -42,11 +42,10 @@ def evicted_returns(stage: Stage) -> None:
         within_s=60,
     )
     stage.agree(within_s=120)
-    for machine in stage.machines:
-        shared = stage.read(machine, "shared")
-        stage.expect(shared is None, f"what was deleted meanwhile stays deleted on {machine}")
-        unheard = stage.read(machine, "in the dark")
-        stage.expect(unheard is None, f"what lies beyond the cut is not replayed on {machine}")
+    stage.expect_value(stage.machines, "shared", None, "what was deleted meanwhile stays deleted")
+    stage.expect_value(
+        stage.machines, "in the dark", None, "what lies beyond the cut is not replayed"
+    )
     again = stage.write("us-west", "again", "a new id, the same region")
     stage.run(5)
     stage.expect(again.ok, "us-west writes again")
@@ -104,11 +103,11 @@ def both_sides_forced(stage: Stage) -> None:
         within_s=60,
     )
     stage.agree(within_s=120)
-    for name in stage.machines:
-        stage.expect(stage.read(name, "shared") == "known to all", f"{name} has the shared value")
-        for other in _STAY:
-            received = stage.read(name, f"alone in {other}")
-            stage.expect(received == other, f"{name} has what {other} wrote alone")
+    stage.expect_value(stage.machines, "shared", "known to all", "the shared value is kept")
+    for name in _STAY:
+        stage.expect_value(
+            stage.machines, f"alone in {name}", name, f"what {name} wrote alone is kept"
+        )
     written_again = stage.write(_REJOIN[0], "anew", "under a new id")
     stage.run(5)
     stage.expect(written_again.ok, f"{_REJOIN[0]} writes again")
@@ -148,11 +147,8 @@ def restored_backup(stage: Stage) -> None:
         stage.converge(within_s=60)
         after = stage.replica_id("us-east")
         stage.expect(before != after, "us-east writes under a new id")
-        for machine in stage.machines:
-            plan = stage.read(machine, "plan")
-            stage.expect(plan == "the second plan", f"{machine} holds the second plan")
-            secret = stage.read(machine, "secret")
-            stage.expect(secret is None, f"the secret is still gone on {machine}")
+        stage.expect_value(stage.machines, "plan", "the second plan", "the second plan holds")
+        stage.expect_value(stage.machines, "secret", None, "the secret is still gone")
 
 
 @scenario("One store, two machines", simulator_only="it copies disks with their identity")
@@ -190,9 +186,7 @@ def cloned_node(stage: Stage) -> None:
     )
     took_s = stage.converge(within_s=120)
     stage.say(f"all five agree after {took_s:.1f} s")
-    for machine in stage.machines:
-        hello = stage.read(machine, "hello")
-        stage.expect(hello == "from the copy", f"{machine} has the copy's write")
+    stage.expect_value(stage.machines, "hello", "from the copy", "the copy's write has arrived")
 
 
 @scenario(
@@ -216,9 +210,7 @@ def rolling_upgrade(stage: Stage) -> None:
         receipt = stage.write(machine, "upgraded", number)
         stage.run(2)
         stage.expect(receipt.ok, f"{machine} writes with the new program")
-        for other in machines:
-            known = stage.read(other, "upgraded")
-            stage.expect(known == number, f"{other} receives the write of {machine}")
+        stage.expect_value(machines, "upgraded", number, f"the write of {machine} has arrived")
     stage.say("eu-west-1 is set back to the old program")
     stage.upgrade("eu-west-1", 1)
     stage.run(3)

@@ -36,8 +36,7 @@ def mass_restart(stage: Stage) -> None:
     stage.expect(took_s <= 60, "all nodes list each other within a minute")
     stage.converge(within_s=30)
     for machine in machines:
-        known = stage.read(machines[0], f"of {machine}")
-        stage.expect(known == machine, f"the note of {machine} is there")
+        stage.expect_value(machines[0], f"of {machine}", machine, f"the note of {machine} is there")
 
 
 @scenario(
@@ -64,9 +63,7 @@ def blocked_datagrams(stage: Stage) -> None:
         stage.expect(shown, "every node lists all others")
     stage.write(behind, "note", "through the firewall")
     stage.converge(within_s=30)
-    stage.expect(
-        stage.read(others[0], "note") == "through the firewall", "the note passed the firewall"
-    )
+    stage.expect_value(others[0], "note", "through the firewall", "the note passed the firewall")
     stage.say("streams are blocked too")
     stage.cut(behind)
     stage.wait_until(
@@ -114,7 +111,7 @@ def rotating_keys(stage: Stage) -> None:
         stage.expect(times == 2, f"a key was rotated twice: {step}")
     stage.write("eu-west-3", "note", "after all")
     stage.converge(within_s=60)
-    stage.expect(stage.read("us-east-2", "note") == "after all", "the note reached us-east-2")
+    stage.expect_value("us-east-2", "note", "after all", "the note has arrived")
 
 
 @scenario(
@@ -194,6 +191,7 @@ def mesh_month_offline(stage: Stage) -> None:
     stage.say(f"all nodes list each other after {took_s:.1f} s")
     stage.expect(took_s <= 60, "both nodes list each other within a minute")
     stage.converge(within_s=60)
-    for machine in stage.machines:
-        for key, text in (("note", "written in the dark"), ("note of the other", "written alone")):
-            stage.expect(stage.read(machine, key) == text, f"{machine} has the {key}")
+    stage.expect_value(stage.machines, "note", "written in the dark", "the note is kept")
+    stage.expect_value(
+        stage.machines, "note of the other", "written alone", "the other note is kept"
+    )

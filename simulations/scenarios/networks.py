@@ -26,8 +26,7 @@ def flapping_link(stage: Stage) -> None:
         stage.expect(receipt.ok, f"eu-west has acknowledged turn {number}")
     stage.say("the link is steady again")
     stage.agree(within_s=60)
-    for machine in stage.machines:
-        stage.expect(stage.read(machine, "turn") == 9, f"{machine} knows the last turn")
+    stage.expect_value(stage.machines, "turn", 9, "the last turn is known")
 
 
 @scenario("A wide-area route that works one way only")
@@ -58,9 +57,9 @@ def one_way_wan(stage: Stage) -> None:
     stage.say("the route works again")
     stage.heal()
     stage.agree(within_s=90)
-    for machine in stage.machines:
-        topics = stage.read(machine, "topics", "set")
-        stage.expect(list(topics) == ["monsoon"], f"{machine} lists the monsoon and nothing else")
+    stage.expect_value(
+        stage.machines, "topics", ["monsoon"], "only the monsoon is listed", datatype="set"
+    )
 
 
 @scenario("A region on a slow link", real_pace=0.2)
@@ -104,8 +103,9 @@ def bridge_node(stage: Stage) -> None:
     stage.run(10)
     stage.write("us-west", "telegram", "from west to east")
     stage.run(10)
-    arrived = stage.read("ap-southeast", "telegram")
-    stage.expect(arrived == "from west to east", "the telegram crosses the bridge")
+    stage.expect_value(
+        "ap-southeast", "telegram", "from west to east", "the telegram crosses the bridge"
+    )
 
     stage.say("the bridge fails")
     stage.crash("eu-west")
@@ -121,9 +121,10 @@ def bridge_node(stage: Stage) -> None:
     stage.restart("eu-west")
     took_s = stage.converge(within_s=90)
     stage.say(f"all agree after {took_s:.1f} s, across the bridge alone")
+    stage.expect_value(
+        stage.machines, "guests", ["east", "west"], "both guests are expected", datatype="set"
+    )
     for machine in stage.machines:
-        guests = stage.read(machine, "guests", "set")
-        stage.expect(sorted(guests) == ["east", "west"], f"{machine} expects both guests")
         side = stage.reading(machine, "side")
         stage.expect(len(side.siblings) == 2, f"{machine} keeps both sides' values")
 
@@ -160,8 +161,9 @@ def late_snapshot(stage: Stage) -> None:
     stage.expect(own.ok, "ap-southeast writes while it is behind")
     stage.heal()
     stage.agree(within_s=90)
-    for machine in stage.machines:
-        kept = stage.read(machine, "meanwhile")
-        stage.expect(
-            kept == "written during the transfer", f"{machine} has what was written meanwhile"
-        )
+    stage.expect_value(
+        stage.machines,
+        "meanwhile",
+        "written during the transfer",
+        "what was written meanwhile is kept",
+    )

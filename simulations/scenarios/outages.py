@@ -30,16 +30,15 @@ def region_loss(stage: Stage) -> None:
     headline = stage.write("eu-west-1", "headline", "us-east is dark")
     stage.run(25)
     stage.expect(headline.ok, "eu-west keeps writing")
-    received = stage.read("ap-southeast-2", "headline")
-    stage.expect(received == "us-east is dark", "ap-southeast receives the headline")
+    stage.expect_value("ap-southeast-2", "headline", "us-east is dark", "the headline has arrived")
 
     stage.say("the power is back")
     stage.restart("us-east")
     stage.run(10)
     stage.agree(within_s=60)
-    for machine in stage.machines:
-        known = stage.read(machine, "last words")
-        stage.expect(known == "we saw it coming", f"{machine} knows the last words of us-east")
+    stage.expect_value(
+        stage.machines, "last words", "we saw it coming", "the last words of us-east are known"
+    )
 
 
 @scenario("All machines restart at once", real_pace=0.2)
@@ -71,8 +70,7 @@ def thundering_rejoin(stage: Stage) -> None:
         {stage.replica_id(m) for m in machines} == ids, "all machines keep their replica ids"
     )
     for machine in machines:
-        known = stage.read(machines[0], f"of {machine}")
-        stage.expect(known == machine, f"the note of {machine} is there")
+        stage.expect_value(machines[0], f"of {machine}", machine, f"the note of {machine} is there")
 
 
 @scenario("Back after a month", simulator_only="it takes a month")
@@ -118,15 +116,9 @@ def month_offline(stage: Stage) -> None:
 
     stage.restart("ap-southeast")
     stage.agree(within_s=300)
-    for machine in stage.machines:
-        stage.expect(
-            stage.read(machine, "to be deleted") is None, f"the old plan is gone on {machine}"
-        )
-        stage.expect(
-            stage.read(machine, "note") == "written in the dark", f"{machine} has the note"
-        )
-        crew = stage.read(machine, "crew", "set")
-        stage.expect(list(crew) == ["Ada"], f"only Ada is on the crew on {machine}")
+    stage.expect_value(stage.machines, "to be deleted", None, "the old plan is gone")
+    stage.expect_value(stage.machines, "note", "written in the dark", "the note has arrived")
+    stage.expect_value(stage.machines, "crew", ["Ada"], "only Ada is on the crew", datatype="set")
 
 
 @scenario("Half of the cluster dies, and is replaced", real_pace=0.3)
@@ -156,6 +148,6 @@ def half_the_cluster_dies(stage: Stage) -> None:
         stage.add(f"new-{machine}", machine)
     stage.run(15)
     stage.agree(within_s=120)
-    for machine in (name for name in stage.machines if stage.is_up(name)):
-        will = stage.read(machine, "will")
-        stage.expect(will == "keep this", f"{machine} keeps the write of sa-east")
+    stage.expect_value(
+        filter(stage.is_up, stage.machines), "will", "keep this", "the write of sa-east is kept"
+    )

@@ -54,6 +54,4 @@ def five_hundred_nodes(stage: Stage) -> None:
             stage.write(f"{region}-7", f"from {region}", number)
     took_s = stage.converge(within_s=120)
     stage.say(f"all five hundred agree after {took_s:.1f} s")
-    for machine in stage.machines[::37]:
-        known = stage.read(machine, "from eu-west")
-        stage.expect(known == 0, f"{machine} has eu-west's write")
+    stage.expect_value(stage.machines[::37], "from eu-west", 0, "the write of eu-west has arrived")
