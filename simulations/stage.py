@@ -180,6 +180,11 @@ class Stage(ABC):
         far = self.others(near) if there is None else self.named(there)
         return [(a, b) for a in near for b in far if a != b]
 
+    def links_of(self, machine: str) -> list[list[str]]:
+        """Return the links from a machine and then those to it, as the ``pairs`` of a ``fault``."""
+        others = self.others(machine)
+        return [[machine, other] for other in others] + [[other, machine] for other in others]
+
     @abstractmethod
     def _in_region(self, region: str) -> list[str]:
         """Return the names of a region's machines."""

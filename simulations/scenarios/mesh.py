@@ -54,9 +54,8 @@ def blocked_datagrams(stage: Stage) -> None:
     stage.start()
     stage.gather()
     behind, *others = stage.machines
-    pairs = [[behind, other] for other in others] + [[other, behind] for other in others]
     stage.say(f"datagrams from and to {behind} are blocked")
-    stage.fault("streams_only", pairs=pairs, for_us=2 * _HALF_HOUR_S * 1_000_000)
+    stage.fault("streams_only", pairs=stage.links_of(behind), for_us=2 * _HALF_HOUR_S * 1_000_000)
     for _ in range(30):
         stage.run(_HALF_HOUR_S / 30)
         shown = all(len(stage.shown(machine)) == 3 for machine in stage.machines)

@@ -7,14 +7,8 @@ _REGIONS = ("eu-west", "us-east", "ap-south")
 
 
 def _thin(stage: Stage, machine: str, kib_per_s: int) -> None:
-    others = stage.others([machine])
-    pairs = [[machine, one] for one in others] + [[one, machine] for one in others]
+    pairs = stage.links_of(machine)
     stage.fault("thin", pairs=pairs, bytes_per_s=kib_per_s << 10, for_us=3_600_000_000)
-
-
-def _break(stage: Stage, machine: str) -> None:
-    others = stage.others([machine])
-    stage.fault("reset", pairs=[[machine, one] for one in others] + [[b, machine] for b in others])
 
 
 def _write_pages(stage: Stage, machine: str, count: int) -> None:
@@ -37,7 +31,7 @@ def large_value_on_thin_line(stage: Stage) -> None:
     stage.write("eu-west", "city", "Rome")
     stage.run(40)
     stage.say("the connection breaks")
-    _break(stage, "ap-south")
+    stage.fault("reset", pairs=stage.links_of("ap-south"))
     stage.agree(within_s=35)
     stage.expect(stage.read("ap-south", "city") == "Rome", "the later write has arrived")
 
@@ -96,7 +90,7 @@ def snapshot_over_breaking_line(stage: Stage) -> None:
     _thin(stage, "laptop", 32)
     for _ in range(5):
         stage.run(15)
-        _break(stage, "laptop")
+        stage.fault("reset", pairs=stage.links_of("laptop"))
     stage.agree(within_s=35)
     stage.expect(stage.reached("a snapshot resumed") >= 4, "the snapshot was resumed each time")
 
@@ -112,7 +106,7 @@ def laptops_behind_routers(stage: Stage) -> None:
     stage.start()
     hidden = [[one, laptop] for one in _REGIONS for laptop in _REGIONS[1:] if one != laptop]
     stage.fault("routers", pairs=hidden, for_us=3_600_000_000)
-    _break(stage, "ap-south")
+    stage.fault("reset", pairs=stage.links_of("ap-south"))
     _thin(stage, "ap-south", 125)
     stage.run(5)
     _write_pages(stage, "us-east", 20)

@@ -85,6 +85,7 @@ Merge: how key
 Policy: schema
 crdtmem.agent: is_outage
 crdtmem.testing.laws: MergeExample ModelReport
+simulations.stage.Stage: expect_value links_of
 """)
 """The Python names that this version documents too. Its list takes their place."""
 
