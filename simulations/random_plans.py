@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from crdtmem.crdt.limits import DEFAULT_LIMITS
 from simulations.client_steps import Step
@@ -128,8 +128,7 @@ def draw_plan(seed: int) -> Plan:
         return draw_thin_plan(seed)
     machines = _machines(chance("swarm/machines"))
     safety_us = int(chance("swarm/time").choice((3, 6, 6, 12, 12, 25)) * _SECOND)
-    regions = {place.name: place.region for place in machines}
-    shape = Shape(tuple(regions), regions, safety_us)
+    shape = _shape_of(machines, safety_us)
     drawn = _alone(chance("swarm/alone"), len(machines), safety_us)
     workloads, steps = drawn or _steps(chance("swarm/workloads"), len(machines), safety_us)
     recorded = _recorded(chance("swarm/recordings"), len(machines), safety_us)
@@ -147,9 +146,11 @@ def draw_plan(seed: int) -> Plan:
         mesh=mesh,
         workloads=(*workloads, *spaces, *recorded),
         steps=_merged(_merged(steps, spaces), recorded),
-        injections=tuple(sorted(injections, key=lambda injection: injection.at_us)),
+        injections=_by_time(*injections),
         safety_us=safety_us,
-        steady_per_s=min(chance("swarm/steady").choice((0, 0, 20)), fetched_per_s(config, regions)),
+        steady_per_s=min(
+            chance("swarm/steady").choice((0, 0, 20)), fetched_per_s(config, shape.regions)
+        ),
     )
     if drawn is None and chance("swarm/failovers").random() < _FAILOVER:
         plan = with_failover(plan)
@@ -172,32 +173,24 @@ def fetched_per_s(config: Mapping[str, int], regions: Mapping[str, str]) -> int:
 def with_leases(plan: Plan) -> Plan:
     """Return a plan to which prolonged values are added, with wrong clocks and long partitions."""
     random = Kernel(plan.seed).random("swarm/wrong-clocks")
-    regions = {place.name: place.region for place in plan.machines}
-    shape = Shape(tuple(regions), regions, _LEASES_US)
+    shape = _shape_of(plan.machines, _LEASES_US)
     rate_per_s = 3 * _ADDED_STEPS * _SECOND / shape.safety_us
-    steps = leases.steps(random, 6, len(regions), shape.safety_us, rate_per_s)
+    steps = leases.steps(random, 6, len(shape.machines), shape.safety_us, rate_per_s)
     own = [replace(step, client=_FIRST_LEASE_CLIENT - step.client) for step in steps]
     added = _strikes(random, shape, CORRECTED_CLOCKS)
     for name in random.choices(("split", "isolate", "one_way", "crash"), k=random.randint(0, 2)):
         for_us = random.randrange(5 * _SECOND, 70 * _SECOND)
         arguments = FAULTS[name].draw(random, shape) | {"for_us": for_us}
         added.append(Injection(random.randrange(shape.safety_us // 2), name, arguments))
-    return replace(
-        plan,
-        workloads=(*plan.workloads, leases.name),
-        steps=tuple(sorted((*plan.steps, *own), key=lambda step: step.at_us)),
-        injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
-        safety_us=max(plan.safety_us, shape.safety_us),
-    )
+    return _extended(plan, leases.name, own, added, shape)
 
 
 def with_failover(plan: Plan) -> Plan:
     """Return a plan to which freezes are added, and clients that live on through them."""
     random = Kernel(plan.seed).random("swarm/failover")
-    regions = {place.name: place.region for place in plan.machines}
-    shape = Shape(tuple(regions), regions, max(plan.safety_us, 12 * _SECOND))
+    shape = _shape_of(plan.machines, max(plan.safety_us, 12 * _SECOND))
     rate_per_s = 2 * _ADDED_STEPS * _SECOND / shape.safety_us
-    steps = Failover().steps(random, 6, len(regions), shape.safety_us, rate_per_s)
+    steps = Failover().steps(random, 6, len(shape.machines), shape.safety_us, rate_per_s)
     # Negative numbers keep these clients apart from those of the plan, however many it has.
     own = [replace(step, client=-1 - step.client) for step in steps]
     added = []
@@ -206,21 +199,36 @@ def with_failover(plan: Plan) -> Plan:
         step = random.choice(steps)
         arguments = FAULTS["freeze"].draw(random, shape) | {"machine": shape.machines[step.machine]}
         added.append(Injection(step.at_us * 3 // 4, "freeze", arguments))
+    return _extended(plan, Failover.name, own, added, shape)
+
+
+def _shape_of(machines: Iterable[Place], safety_us: int) -> Shape:
+    regions = {place.name: place.region for place in machines}
+    return Shape(tuple(regions), regions, safety_us)
+
+
+def _extended(
+    plan: Plan, workload: str, steps: list[Step], injections: list[Injection], shape: Shape
+) -> Plan:
+    """Return a plan with a further workload and faults, which were drawn for a shape."""
     return replace(
         plan,
-        workloads=(*plan.workloads, Failover.name),
-        steps=tuple(sorted((*plan.steps, *own), key=lambda step: step.at_us)),
-        injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
-        safety_us=shape.safety_us,
+        workloads=(*plan.workloads, workload),
+        steps=_by_time(*plan.steps, *steps),
+        injections=_by_time(*plan.injections, *injections),
+        safety_us=max(plan.safety_us, shape.safety_us),
     )
+
+
+def _by_time[T: (Step, Injection)](*items: T) -> tuple[T, ...]:
+    return tuple(sorted(items, key=lambda item: item.at_us))
 
 
 def with_short_lived(plan: Plan) -> Plan:
     """Return a plan to which short-lived members are added; every second client uses those."""
     random = Kernel(plan.seed).random("swarm/short-lived")
-    regions = {place.name: place.region for place in plan.machines}
     # The silence has to pass within the safety phase, or no member would return after its eviction.
-    shape = Shape(tuple(regions), regions, plan.safety_us + 2 * _SILENCE_US)
+    shape = _shape_of(plan.machines, plan.safety_us + 2 * _SILENCE_US)
     names = ["short_lived"] * random.randint(1, 2) + ["retirement"] * (random.random() < 0.5)
     added = [
         Injection(random.randrange(plan.safety_us // 2), name, FAULTS[name].draw(random, shape))
@@ -237,8 +245,8 @@ def with_short_lived(plan: Plan) -> Plan:
     return replace(
         plan,
         config={**plan.config, "evict_after_us": _SILENCE_US, **absences},
-        steps=tuple(sorted(steps, key=lambda step: step.at_us)),
-        injections=tuple(sorted((*plan.injections, *added), key=lambda one: one.at_us)),
+        steps=_by_time(*steps),
+        injections=_by_time(*plan.injections, *added),
         safety_us=shape.safety_us,
     )
 
@@ -254,8 +262,8 @@ def draw_thin_plan(seed: int) -> Plan:
     """
     chance = Kernel(seed).random
     machines, random = _machines(chance("swarm/machines"))[:4], chance("swarm/lines")
-    regions, safety_us = {place.name: place.region for place in machines}, 90 * _SECOND
-    shape = Shape(tuple(regions), regions, safety_us)
+    safety_us = 90 * _SECOND
+    shape = _shape_of(machines, safety_us)
     names = ["thin", *["routers"] * (random.random() < 0.7)]
     lasting = [(name, FAULTS[name].draw(random, shape) | {"for_us": safety_us}) for name in names]
     injections = [Injection(0, name, arguments) for name, arguments in lasting]
@@ -383,7 +391,7 @@ def _merged(steps: tuple[Step, ...], more: Mapping[str, list[Step]]) -> tuple[St
         for drawn in more.values()
         for step in drawn
     )
-    return tuple(sorted((*steps, *added), key=lambda step: step.at_us))
+    return _by_time(*steps, *added)
 
 
 def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
@@ -392,7 +400,7 @@ def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
     ordinary = sorted(name for name, fault in FAULTS.items() if fault not in special)
     enabled = [name for name in ordinary if random.random() < random.choice((0.1, 0.3, 0.6))]
     count = random.choice((0, 1, 2, 3, 5, 8, 13, 20)) if enabled else 0
-    drawn: list[tuple[int, str, dict[str, Any]]] = []
+    drawn: list[Injection] = []
     membership_faults = 0
     for _ in range(count):
         name = random.choice(enabled)
@@ -400,6 +408,5 @@ def _injections(random: Random, shape: Shape) -> tuple[Injection, ...]:
         arguments = FAULTS[name].draw(random, shape)
         membership_faults += name in _MEMBERSHIP_FAULTS
         if name not in _MEMBERSHIP_FAULTS or membership_faults <= 3:
-            drawn.append((at_us, name, arguments))
-    drawn.sort(key=lambda item: item[0])
-    return tuple(Injection(at_us, name, arguments) for at_us, name, arguments in drawn)
+            drawn.append(Injection(at_us, name, arguments))
+    return _by_time(*drawn)

@@ -191,14 +191,18 @@ def _without(plan: Plan, name: str) -> Plan:
     )
 
 
+def _halves[T: (Step, Injection)](item: T, name: str) -> Iterator[T]:
+    """Yield a step or a fault with each half of a list among its arguments."""
+    listed = item.arguments.get(name, [])
+    if middle := len(listed) // 2:
+        for part in (listed[:middle], listed[middle:]):
+            yield replace(item, arguments={**item.arguments, name: part})
+
+
 def _milder(injection: Injection) -> Iterator[Injection]:
     """Yield milder forms of a fault: half of the links, half of the duration."""
-    arguments = dict(injection.arguments)
-    pairs = arguments.get("pairs", [])
-    if len(pairs) > 1:
-        middle = len(pairs) // 2
-        for part in (pairs[:middle], pairs[middle:]):
-            yield replace(injection, arguments={**arguments, "pairs": part})
+    yield from _halves(injection, "pairs")
+    arguments = injection.arguments
     for name in ("for_us", "records", "times", "effects"):
         if arguments.get(name, 0) > 1:
             yield replace(injection, arguments={**arguments, name: arguments[name] // 2})
@@ -206,11 +210,6 @@ def _milder(injection: Injection) -> Iterator[Injection]:
 
 def _smaller(step: Step) -> Iterator[Step]:
     """Yield smaller forms of a step: half of its operations, or no retries."""
-    arguments = dict(step.arguments)
-    operations = arguments.get("operations", [])
-    if len(operations) > 1:
-        middle = len(operations) // 2
-        for part in (operations[:middle], operations[middle:]):
-            yield replace(step, arguments={**arguments, "operations": part})
-    if arguments.get("retries"):
-        yield replace(step, arguments={**arguments, "retries": 0})
+    yield from _halves(step, "operations")
+    if step.arguments.get("retries"):
+        yield replace(step, arguments={**step.arguments, "retries": 0})
