@@ -137,9 +137,7 @@ class Processes:
 
     def signal(self, name: str, number: signal.Signals) -> None:
         """Send a signal to a node's process."""
-        process = self.nodes[name].process
-        if process is not None and process.returncode is None:
-            process.send_signal(number)
+        self.nodes[name].send_signal(number)
 
     def is_up(self, name: str) -> bool:
         """Return whether a node's process runs."""

@@ -488,12 +488,7 @@ class SimulatedStage(Stage):
         return {machine.name: machine.engine.state.vector for machine in machines if machine.up}
 
     def _agree(self, names: list[str]) -> bool:
-        machines = [self.world.machine(name) for name in names]
-        running = [machine for machine in machines if machine.up]
-        vectors = [machine.engine.state.vector for machine in running]
-        return all(vector == vectors[0] for vector in vectors) and not any(
-            machine.replica.flight is not None or machine.replica.has_work for machine in running
-        )
+        return self.world.converged(set(names))
 
     # ------------------------------------------------------------------ telling
 

@@ -9,7 +9,7 @@ Watchers never change the world, and nodes cannot see them.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from crdtmem.errors import CrdtmemError
@@ -210,11 +210,12 @@ class World(Environment):
         """Return the names of the machines that are not declared short-lived."""
         return [name for name, machine in self.machines.items() if not machine.is_short_lived]
 
-    def converged(self) -> bool:
-        """Return whether all nodes have the same vector, and no work in progress."""
-        vectors = [machine.engine.state.vector for machine in self.up()]
+    def converged(self, names: Container[str] | None = None) -> bool:
+        """Return whether all nodes, or the named, have the same vector and no work in progress."""
+        running = [machine for machine in self.up() if names is None or machine.name in names]
+        vectors = [machine.engine.state.vector for machine in running]
         return all(vector == vectors[0] for vector in vectors) and not any(
-            machine.replica.flight is not None or machine.replica.has_work for machine in self.up()
+            machine.replica.flight is not None or machine.replica.has_work for machine in running
         )
 
     # ------------------------------------------------------------------ telling

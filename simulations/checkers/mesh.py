@@ -71,7 +71,24 @@ class MeshConvergence(Checker):
 _Numbers = tuple[int, int]
 
 
-class Incarnations(Checker):
+class _MemberChecker(Checker):
+    """A checker that records in ``_homes`` on which machines each member has run."""
+
+    def __init__(self, world: World, history: History) -> None:
+        super().__init__(world, history)
+        self._homes: dict[int, set[str]] = {}
+
+    def _is_doubtful(self, member: int) -> bool:
+        """Return whether two machines may share a member's id."""
+        homes = self._homes.get(member, set())
+        return (
+            len(homes) > 1
+            or member in self.history.copied
+            or any(self.history.harms.get(home) for home in homes)
+        )
+
+
+class Incarnations(_MemberChecker):
     """Checks that generations and incarnation numbers only rise, and that no table exceeds them.
 
     These two numbers decide which news of a member is the latest. If a member starts with an old
@@ -94,7 +111,6 @@ class Incarnations(Checker):
         # By member and pool, the highest numbers that it has used.
         self._used: dict[tuple[int, str], _Numbers] = {}
         self._started: dict[int, tuple[int, str, int]] = {}
-        self._homes: dict[int, set[str]] = {}
 
     def meshed(self, machine: Machine) -> None:
         """Check that the new generation is higher than the member's last one."""
@@ -148,14 +164,6 @@ class Incarnations(Checker):
                 raise self.fail(f"its own numbers went back from {before} to {pair}", machine)
             self._used[key] = max(before, pair)
 
-    def _is_doubtful(self, member: int) -> bool:
-        homes = self._homes.get(member, set())
-        return (
-            len(homes) > 1
-            or member in self.history.copied
-            or any(self.history.harms.get(home) for home in homes)
-        )
-
 
 def _pools(machine: Machine) -> Iterator[Swim]:
     if machine.mesh is not None:
@@ -167,7 +175,7 @@ def _numbers_of(record: Record) -> _Numbers:
     return record.generation, record.incarnation
 
 
-class Departures(Checker):
+class Departures(_MemberChecker):
     """Checks that a departed member stays away until its next incarnation.
 
     Members learn of each other indirectly, so a member that missed a departure could bring the
@@ -191,7 +199,6 @@ class Departures(Checker):
         super().__init__(world, history)
         # By member, the last generation that departed.
         self._left: dict[int, int] = {}
-        self._homes: dict[int, set[str]] = {}
         # By machine and member, the last generation that the machine listed as departed.
         self._departed: dict[str, dict[int, int]] = {}
 
@@ -216,7 +223,7 @@ class Departures(Checker):
             departed.pop(record.member, None)
             return
         homes = self._homes.get(record.member)
-        if homes is None or self._is_doubtful(record.member, homes):
+        if homes is None or self._is_doubtful(record.member):
             return
         has_left = record.generation <= self._left.get(record.member, 0)
         subject = f"member {record.member:016x} in generation {record.generation}"
@@ -229,13 +236,6 @@ class Departures(Checker):
         elif change.state <= State.SUSPECT and has_left:
             if record.generation <= departed.get(record.member, 0):
                 raise self.fail(f"{subject} has departed, but is listed as alive", machine)
-
-    def _is_doubtful(self, member: int, homes: set[str]) -> bool:
-        return (
-            len(homes) > 1
-            or member in self.history.copied
-            or any(self.history.harms.get(home) for home in homes)
-        )
 
 
 _IMPAIRMENTS: Final = (

@@ -163,9 +163,7 @@ class Regions(Cluster):
 
     def send(self, region: str, number: signal.Signals) -> None:
         """Send a signal to a region's node."""
-        process = self.nodes[region].process
-        if process is not None and process.returncode is None:
-            process.send_signal(number)
+        self.nodes[region].send_signal(number)
 
     async def end(self, region: str, number: signal.Signals) -> None:
         """End a node by a signal. Its links fall silent, since another program may get its port."""

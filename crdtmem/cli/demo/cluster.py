@@ -156,6 +156,11 @@ class RegionNode:
                 hint=self.tail(),
             )
 
+    def send_signal(self, number: int) -> None:
+        """Send a signal to the process, unless it has ended."""
+        if self.process is not None and self.process.returncode is None:
+            self.process.send_signal(number)
+
     def tail(self) -> str:
         """Return the end of the node's log."""
         log = self.folder / "node.log"
