@@ -34,6 +34,7 @@ from crdtmem.api.texts.made_edits import edits_made, edits_of_values, replacing
 from crdtmem.api.texts.updates import text_update
 from crdtmem.api.texts.words import Edit, edits
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.codec import varint
 from crdtmem.crdt.datatypes.document import update_of, updates_of, visible
 from crdtmem.crdt.datatypes.yjs_displaced import (
     DisplacedItem,
@@ -41,7 +42,7 @@ from crdtmem.crdt.datatypes.yjs_displaced import (
     deleting_update,
     superseded_by,
 )
-from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse, varint, without_deletions
+from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse, without_deletions
 from crdtmem.crdt.datatypes.yjs_updates import (
     CLIENT_ID_BITS,
     absorb,

@@ -33,7 +33,7 @@ from typing import Any, Final
 
 from msgpack import Unpacker
 
-from crdtmem.crdt.codec import pack, unpack
+from crdtmem.crdt.codec import check, pack, unpack
 from crdtmem.crdt.columns import (
     Distances,
     as_column,
@@ -340,8 +340,8 @@ def _decode(
         raise ValueError("the header is malformed")
     replicas = (replica, *foreign)
     if foreign:
-        _check(all(type(other) is int and other > 0 for other in foreign), "the replica table")
-        _check(len(set(replicas)) == len(replicas), "the replica table")
+        check(all(type(other) is int and other > 0 for other in foreign), "the replica table")
+        check(len(set(replicas)) == len(replicas), "the replica table")
     if is_start := dependencies != () and dependencies[:2] == _START_MARK:
         dependencies = dependencies[2:]
     required = VersionVector() if dependencies == () else _dependencies(dependencies, replicas)
@@ -370,15 +370,10 @@ def _decode(
     return Batch(header, transactions, segments, data, hashed or hash_of(data))
 
 
-def _check(fine: bool, what: str) -> None:
-    if not fine:
-        raise ValueError(f"{what} is malformed")
-
-
 def _dependencies(numbers: Any, replicas: tuple[int, ...]) -> VersionVector:
     dots = _dots(numbers, replicas)
     required = VersionVector((dot >> SEQUENCE_BITS, dot & SEQUENCE_MASK) for dot in dots)
-    _check(replicas[0] not in required and 0 not in required.values(), "the dependencies")
+    check(replicas[0] not in required and 0 not in required.values(), "the dependencies")
     return required
 
 
@@ -395,13 +390,13 @@ def _dots(numbers: Any, replicas: tuple[int, ...]) -> tuple[int, ...]:
     if type(numbers) is tuple and len(numbers) == 2:
         # Nearly always a delta supersedes one entry.
         index, sequence = numbers
-        _check(type(index) is type(sequence) is int and index >= 0 <= sequence, "a list of dots")
+        check(type(index) is type(sequence) is int and index >= 0 <= sequence, "a list of dots")
         return (replicas[index] << SEQUENCE_BITS | sequence,)
-    _check(
+    check(
         type(numbers) is tuple and set(map(type, numbers)) <= _INT_ONLY and len(numbers) % 2 == 0,
         "a list of dots",
     )
-    _check(not numbers or min(numbers) >= 0, "a list of dots")
+    check(not numbers or min(numbers) >= 0, "a list of dots")
     pairs = zip(numbers[::2], numbers[1::2], strict=True)
     return tuple([replicas[index] << SEQUENCE_BITS | sequence for index, sequence in pairs])
 
@@ -416,7 +411,7 @@ def _dots_column(column: Any, count: int, replicas: tuple[int, ...], sequence: i
         if sequence >> 8 * distances.itemsize == 0 and lead_before(distances, sequence):
             raise ValueError("a column of dots is malformed")
         return distances
-    _check(type(column) is tuple and len(column) == count, "a column of dots")
+    check(type(column) is tuple and len(column) == count, "a column of dots")
     column = tuple([item if type(item) is int else _dots(item, replicas) for item in column])
     for index, item in enumerate(column):
         if type(item) is int and not 0 <= item < sequence + index:
@@ -426,7 +421,7 @@ def _dots_column(column: Any, count: int, replicas: tuple[int, ...], sequence: i
 
 def decode_metadata(metadata: Any) -> Metadata:
     """Return metadata from the wire, checked; raises ``ValueError``."""
-    _check(type(metadata) is dict and set(map(type, metadata)) <= _STR_ONLY, "metadata")
+    check(type(metadata) is dict and set(map(type, metadata)) <= _STR_ONLY, "metadata")
     return metadata  # type: ignore[no-any-return]
 
 
@@ -439,9 +434,9 @@ def decode_stamp(
     rest = {name: item for name, item in metadata.items() if name not in (AUTHOR, TRUST, EXPIRY)}
     author, trust = metadata.get(AUTHOR, ""), metadata.get(TRUST, 0)
     expires_at_us = metadata.get(EXPIRY)
-    _check(type(author) is str and type(trust) is int, "metadata")
-    _check(type(metadata.get(OPERATION_ID, b"")) is bytes, "metadata")
-    _check(expires_at_us is None or type(expires_at_us) is int, "metadata")
+    check(type(author) is str and type(trust) is int, "metadata")
+    check(type(metadata.get(OPERATION_ID, b"")) is bytes, "metadata")
+    check(expires_at_us is None or type(expires_at_us) is int, "metadata")
     return Stamp(
         replica, order, physical_us, author, region, trust, expires_at_us, rest or NO_METADATA
     )
@@ -479,7 +474,7 @@ def decode_segment(
         values = unpack_rows(values)
     if type(keys) is str:
         columns = [column for column in (values, superseded, fields) if isinstance(column, tuple)]
-        _check(bool(columns), "a segment")
+        check(bool(columns), "a segment")
         count = len(columns[0])
     else:
         keys = unpack_keys(keys)
@@ -505,7 +500,7 @@ def _fields_column(column: Any, count: int, replicas: tuple[int, ...], dot: int)
     """Return the fields: text, bytes, or dots (0: own; n: a distance; a pair: a foreign dot)."""
     if column is None:
         return (0,) * count
-    _check(type(column) is tuple and len(column) == count, "a column of fields")
+    check(type(column) is tuple and len(column) == count, "a column of fields")
     if set(map(type, column)) <= {str, bytes}:
         return column
     fields: list[Field] = []
@@ -513,12 +508,12 @@ def _fields_column(column: Any, count: int, replicas: tuple[int, ...], dot: int)
     for index, item in enumerate(column):
         if type(item) is int:
             # The distance may reach back to the writer's first dot.
-            _check(0 <= item < sequence + index, "a field")
+            check(0 <= item < sequence + index, "a field")
             fields.append(dot + index - item if item else 0)
         elif type(item) is tuple:
-            _check(len(item) == 2, "a field")
+            check(len(item) == 2, "a field")
             fields.append(_dots(item, replicas)[0])
         else:
-            _check(type(item) in (str, bytes), "a field")
+            check(type(item) in (str, bytes), "a field")
             fields.append(item)
     return fields

@@ -22,7 +22,7 @@ from types import NoneType
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import encoded_members, unpack, unpack_element, unpack_without
+from crdtmem.crdt.codec import check, encoded_members, unpack, unpack_element, unpack_without
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
@@ -276,9 +276,3 @@ def checked_number(item: Any) -> int:
     """Return an unsigned integer of 64 bits; raises ``ValueError`` for anything else."""
     check(type(item) is int and 0 <= item <= SEQUENCE_MASK, "a number")
     return item  # type: ignore[no-any-return]
-
-
-def check(fine: bool, what: str) -> None:
-    """Raise ``ValueError`` about a part of a chunk or a header, unless it is fine."""
-    if not fine:
-        raise ValueError(f"{what} is malformed")

@@ -377,3 +377,18 @@ def _check_text(text: str) -> None:
             f"text with a lone surrogate at position {error.start} cannot be stored",
             hint="decode it properly first",
         ) from error
+
+
+def varint(value: int) -> bytes:
+    """Encode an integer with seven bits a byte, lowest first."""
+    parts = bytearray()
+    while value >= 0x80:
+        parts.append(value & 0x7F | 0x80)
+        value >>= 7
+    return bytes([*parts, value])
+
+
+def check(fine: bool, what: str) -> None:
+    """Raise ``ValueError`` unless ``fine``; ``what`` names the malformed part."""
+    if not fine:
+        raise ValueError(f"{what} is malformed")

@@ -27,8 +27,8 @@ from itertools import accumulate, repeat
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.chunks import SNAPSHOT_VERSION, check, checked_number, columns_of, decode_chunk
-from crdtmem.crdt.codec import array_header, pack, unpack
+from crdtmem.crdt.chunks import SNAPSHOT_VERSION, checked_number, columns_of, decode_chunk
+from crdtmem.crdt.codec import array_header, check, pack, unpack
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_MASK,

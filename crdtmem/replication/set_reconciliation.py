@@ -24,6 +24,7 @@ from typing import Any, Final
 
 import numpy as np
 
+from crdtmem.crdt.codec import varint
 from crdtmem.crdt.dot_bitmap import DotBitmap
 from crdtmem.crdt.entries import SEQUENCE_MASK, pack_dot
 from crdtmem.replication.dot_set import NO_SEQUENCES, DotRange, DotSet, Sequences
@@ -42,7 +43,7 @@ def encode_answer(held: DotSet, dots: DotRange) -> bytes:
     if span_bytes > _BITMAP_BYTES and held.count(dots) > _LIST_UP_TO:
         parts = held.divided(dots, _FANOUT)
         prints = b"".join(held.fingerprint(part).to_bytes(8, "big") for part in parts)
-        sizes = b"".join(_varint(high - low + 1) for _, low, high in parts[:-1])
+        sizes = b"".join(varint(high - low + 1) for _, low, high in parts[:-1])
         return bytes((_SPLIT, _FANOUT)) + prints + sizes
     sequences = held.sequences(dots)
     # Each listed dot takes at least a byte.
@@ -163,18 +164,9 @@ def _steps(first: int, sequences: Sequences) -> bytes:
     previous = first - 1
     steps: list[bytes] = []
     for number in map(int, sequences):
-        steps.append(_varint(number - previous))
+        steps.append(varint(number - previous))
         previous = number
     return b"".join(steps)
-
-
-def _varint(number: int) -> bytes:
-    part = bytearray()
-    while number > 0x7F:
-        part.append(number & 0x7F | 0x80)
-        number >>= 7
-    part.append(number)
-    return bytes(part)
 
 
 def _varints(data: bytes) -> Iterator[int]:

@@ -13,6 +13,7 @@ from collections.abc import Container, Iterator
 from typing import Final
 
 from crdtmem.api.texts.words import lines_of
+from crdtmem.crdt.codec import varint
 from crdtmem.crdt.datatypes.yjs_format import (
     HAS_LEFT,
     HAS_RIGHT,
@@ -21,7 +22,6 @@ from crdtmem.crdt.datatypes.yjs_format import (
     encode_id,
     id_count,
     sized,
-    varint,
 )
 
 _CLIENT_ID_BITS: Final = 53

@@ -12,6 +12,8 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from crdtmem.crdt.codec import varint
+
 ItemId = tuple[int, int]
 """A client id and a clock."""
 
@@ -261,15 +263,6 @@ def without_deletions(update: bytes, spared: Deletions) -> bytes:
 def id_count(text: str) -> int:
     """Return the number of ids that a text takes: Yjs counts units of UTF-16."""
     return len(text.encode("utf-16-le")) // 2
-
-
-def varint(value: int) -> bytes:
-    """Encode an integer with seven bits a byte, lowest first."""
-    parts = bytearray()
-    while value >= 0x80:
-        parts.append(value & 0x7F | 0x80)
-        value >>= 7
-    return bytes([*parts, value])
 
 
 def sized(data: bytes) -> bytes:

@@ -7,13 +7,13 @@ from itertools import product
 import pycrdt
 import pytest
 
+from crdtmem.crdt.codec import varint
 from crdtmem.crdt.datatypes import yjs_updates
 from crdtmem.crdt.datatypes.yjs_format import (
     Deletions,
     Unreadable,
     UpdateReader,
     parse,
-    varint,
     without_deletions,
 )
 from crdtmem.crdt.datatypes.yjs_updates import clients_of

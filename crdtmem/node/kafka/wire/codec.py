@@ -14,6 +14,7 @@ from functools import cache
 from itertools import groupby
 from typing import Any, Final
 
+from crdtmem.crdt.codec import varint
 from crdtmem.node.kafka.wire.tables import APIS, Api, Field, fields_of
 
 MOST_ITEMS: Final = 20_000
@@ -272,16 +273,6 @@ _read_client_id: Final = _sized_reader("str", None, flexible=False, nullable=Tru
 type _Write = Callable[[list[bytes], Any], None]
 
 
-def unsigned_varint(value: int) -> bytes:
-    """Encode a number in groups of seven bits, the lowest first."""
-    groups = []
-    while value > 0x7F:
-        groups.append(value & 0x7F | 0x80)
-        value >>= 7
-    groups.append(value)
-    return bytes(groups)
-
-
 @cache
 def _writer(api: Api, version: int, table: str) -> _Write:
     return _value_writer(fields_of(table), version, version >= api.flexible_from)
@@ -300,9 +291,7 @@ def _value_writer(kind: str | tuple[Field, ...], version: int, flexible: bool) -
 def _sized_writer(kind: object, item: _Write | None, flexible: bool, *, nullable: bool) -> _Write:
     """Return the writer of a string, of bytes or, given ``item``, of an array."""
     is_text = item is None and kind == "str"
-    length: Callable[[int], bytes] = (
-        unsigned_varint if flexible else _I16.pack if is_text else _I32.pack
-    )
+    length: Callable[[int], bytes] = varint if flexible else _I16.pack if is_text else _I32.pack
     more = int(flexible)
     empty, null = length(more), length(more - 1)
 

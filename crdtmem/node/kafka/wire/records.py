@@ -19,7 +19,7 @@ import cramjam
 import google_crc32c
 import zstandard
 
-from crdtmem.node.kafka.wire.codec import unsigned_varint
+from crdtmem.crdt.codec import varint
 from crdtmem.node.kafka.wire.codes import Code, Refusal
 
 type Record = tuple[int, int, bytes | None, bytes | None, Sequence[tuple[str, bytes | None]]]
@@ -389,4 +389,4 @@ def _headers(headers: Sequence[tuple[str, bytes | None]]) -> bytes:
 @lru_cache(maxsize=1 << 14)
 def _varint(value: int) -> bytes:
     """Encode a signed number. Most recur, and to look one up is quicker than to encode it."""
-    return unsigned_varint(value << 1 ^ value >> 63)
+    return varint(value << 1 ^ value >> 63)
