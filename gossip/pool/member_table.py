@@ -294,15 +294,20 @@ class MemberView:
     """The last position that the member reported; see ``coordinates.distance_s``."""
 
 
+def mixed(value: int) -> int:
+    """Return the lowest 64 bits of a number, spread by SplitMix64's finaliser."""
+    value &= _MASK
+    value = (value ^ value >> 30) * 0xBF58476D1CE4E5B9 & _MASK
+    value = (value ^ value >> 27) * 0x94D049BB133111EB & _MASK
+    return value ^ value >> 31
+
+
 def stamp_hash(stamp: Stamp) -> int:
     """Return a 64-bit hash of a stamp."""
-    mixed = 0
+    value = 0
     for part in stamp:
-        mixed = (mixed ^ part) * 0x9E3779B97F4A7C15 & _MASK
-        mixed = (mixed ^ mixed >> 30) * 0xBF58476D1CE4E5B9 & _MASK
-        mixed = (mixed ^ mixed >> 27) * 0x94D049BB133111EB & _MASK
-        mixed ^= mixed >> 31
-    return mixed
+        value = mixed((value ^ part) * 0x9E3779B97F4A7C15)
+    return value
 
 
 class Table:

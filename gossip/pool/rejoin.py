@@ -213,11 +213,6 @@ class Rejoin:
 
     # -------------------------------------------------------------- saved addresses
 
-    def remember_soon(self) -> None:
-        """Schedule ``remember`` for the end of this input, unless it is scheduled."""
-        if ("remember", 0) not in self._pool.deadlines:
-            self._pool.deadlines.set(("remember", 0), self._pool.now_us)
-
     def remember(self) -> None:
         """Return the known addresses to the host if they changed, and check again later."""
         pool = self._pool

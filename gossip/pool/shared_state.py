@@ -364,3 +364,8 @@ class Pool:
         if entry.state is State.LEFT:
             return Dead(stamp, stamp.member)
         return Suspect(stamp, self.me.member)
+
+    def remember_soon(self) -> None:
+        """Schedule ``Rejoin.remember`` for the end of this input, unless it is scheduled."""
+        if ("remember", 0) not in self.deadlines:
+            self.deadlines.set(("remember", 0), self.now_us)

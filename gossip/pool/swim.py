@@ -329,7 +329,7 @@ class Swim:
             raise UnknownMember(f"no member {member:016x} is known here", member=member)
         if entry is not None:
             self._drop(entry)
-        self._rejoin.remember_soon()
+        pool.remember_soon()
         return self._take_effects()
 
     # ------------------------------------------------------------------ reading

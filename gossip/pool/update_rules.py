@@ -136,7 +136,7 @@ class UpdateRules:
         """Broadcast a record that was added or replaced; warn of equal names."""
         pool = self._pool
         pool.broadcast_update(Alive(record))
-        self._remember_soon()
+        self._pool.remember_soon()
         others = pool.table.namesakes(record)
         if record.profile.name and (others or record.profile.name == pool.me.profile.name):
             other = others[0] if others else pool.me.member
@@ -145,10 +145,6 @@ class UpdateRules:
                 f"members {record.member} and {other} are both named {record.profile.name!r}",
                 shared_name=record.profile.name, other=other,
             )  # fmt: skip
-
-    def _remember_soon(self) -> None:
-        if ("remember", 0) not in self._pool.deadlines:
-            self._pool.deadlines.set(("remember", 0), self._pool.now_us)
 
     # -------------------------------------------------------------- this member
 
@@ -435,7 +431,7 @@ class UpdateRules:
         """Set a member's state to departed, and broadcast it."""
         pool = self._pool
         self._end_incarnation(entry, State.LEFT, Dead(entry.record.stamp, entry.record.member))
-        self._remember_soon()
+        self._pool.remember_soon()
         pool.deadlines.set(("reap", entry.record.member), pool.now_us + pool.config.reap_left_us)
 
     def _end_incarnation(self, entry: Member, state: State, message: Dead) -> None:

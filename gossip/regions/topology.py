@@ -25,12 +25,10 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from gossip.messages import Record, State
-from gossip.pool.member_table import MemberView
+from gossip.pool.member_table import MemberView, mixed
 
 ALL_TO_ALL: Final = 50
 """Up to this number, all nodes of a region are joined with each other, and so are all regions."""
-
-_MASK: Final = (1 << 64) - 1
 
 
 class Standing(NamedTuple):
@@ -104,11 +102,8 @@ def _neighbours[Node](
 
 
 def _ring_position(member: int, ring: int) -> int:
-    """Return a member's position on a ring, by SplitMix64's finaliser."""
-    value = (member + (ring + 1) * 0x9E3779B97F4A7C15) & _MASK
-    value = ((value ^ (value >> 30)) * 0xBF58476D1CE4E5B9) & _MASK
-    value = ((value ^ (value >> 27)) * 0x94D049BB133111EB) & _MASK
-    return value ^ (value >> 31)
+    """Return a member's position on a ring."""
+    return mixed(member + (ring + 1) * 0x9E3779B97F4A7C15)
 
 
 def _region_ring_position(region: str, ring: int) -> int:

@@ -138,7 +138,7 @@ def _kept(hosts: dict[int, str]) -> bytes:
     host = world.start(world.host(1000))
     for member, place in hosts.items():
         host.swim._rejoin.seek(member, place)
-    host.swim._rejoin.remember_soon()
+    host.swim._pool.remember_soon()
     world.run(SECOND)
     assert host.remembered
     return host.remembered
