@@ -18,7 +18,7 @@ from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.entries import parse_dot, unpack_dot
 from crdtmem.crdt.streams import topic
 from crdtmem.crdt.streams.event import ORIGINALS
-from crdtmem.crdt.streams.fields import STREAM
+from crdtmem.crdt.streams.fields import STREAM, fields_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import ConfigError, HistoryGap, NotCaughtUp, StoreCorrupt, Unreachable
@@ -40,7 +40,7 @@ def topic_cuts(state: State, transaction: Transaction) -> dict[SpaceKey, Version
             continue
         place, given = (step.space, step.key), step.arguments
         if step.name == "cut" and len(given) == 1:
-            if topic.is_used_by_kafka(topic.fields_of(state, place), has_records=False):
+            if topic.is_used_by_kafka(fields_of(state, place), has_records=False):
                 before = state.folds.unfold_known(Context.of(given[0]).vector)
                 cuts.setdefault(place, VersionVector()).join(before)
         elif step.name == "delete" or (step.name == "set" and given[:1] == (topic.GONE,)):
@@ -53,7 +53,7 @@ async def note_of_cut(
 ) -> Operation | None:
     """Return the write of a cut's note, if it needs one; search until a time of the loop."""
     state = memory.runtime.engine.state
-    begin, gone = begin_of(state, *place), topic.Gone(topic.fields_of(state, place))
+    begin, gone = begin_of(state, *place), topic.Gone(fields_of(state, place))
     cut = cut.meet(state.vector)
     lasts: topic.Lasts = {}
     for writer, through in cut.items():

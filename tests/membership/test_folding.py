@@ -7,8 +7,7 @@ import pytest
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.folds import FOLD_PREFIX, Folds
 from crdtmem.crdt.policy import SYSTEM_SPACE
-from crdtmem.crdt.streams.fields import GROUP, joined_position
-from crdtmem.crdt.streams.topic import fields_of
+from crdtmem.crdt.streams.fields import GROUP, fields_of, joined_position
 from crdtmem.membership.members import REGISTER
 from tests.support.engines import SPACE, World
 from tests.support.former_members import add_former_members

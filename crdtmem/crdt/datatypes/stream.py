@@ -39,6 +39,7 @@ from crdtmem.crdt.streams.fields import (
     OFFSETS,
     PROGRESS,
     STREAM,
+    fields_of,
     greatest_value,
     joined_position,
     read_position,
@@ -236,16 +237,14 @@ def begin_of(
     ``forms`` selects the kinds of cuts to combine: ``""`` (a plain cut, the default), ``"archive"``
     or ``"latest"``. With ``stable``, only cuts whose own dot that vector covers are counted.
     """
-    table = state.find(space, StreamType.code)
-    fields = {} if table is None else table.slots.get(name, {})
+    fields = fields_of(state, (space, name))
     cuts = [cut for form in forms or ("",) for cut in as_siblings(fields.get(BEGIN + form))]
     return joined_position([cut for cut in cuts if stable is None or stable.covers(cut[0])])
 
 
 def positions_of(state: State, space: SpaceName, name: str) -> dict[str, VersionVector]:
     """Return the committed position of each group of a stream."""
-    table = state.find(space, StreamType.code)
-    fields = {} if table is None else table.slots.get(name, {})
+    fields = fields_of(state, (space, name))
     return {
         field[1:]: joined_position(as_siblings(slot))
         for field, slot in fields.items()
@@ -255,8 +254,7 @@ def positions_of(state: State, space: SpaceName, name: str) -> dict[str, Version
 
 def rules_of(state: State, space: SpaceName, name: str) -> dict[str, list[Any]]:
     """Return the stored rules of a stream, by the kind of event that they apply to."""
-    table, prefix = state.find(space, StreamType.code), ATTRIBUTE + RULE
-    fields = {} if table is None else table.slots.get(name, {})
+    fields, prefix = fields_of(state, (space, name)), ATTRIBUTE + RULE
     return {
         field.removeprefix(prefix): [rule for _, rule, _ in as_siblings(slot)]
         for field, slot in fields.items()

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import pack, thaw
-from crdtmem.crdt.entries import Entry, as_siblings
+from crdtmem.crdt.entries import Entry, FieldSlots, as_siblings
 from crdtmem.crdt.fold_index import KNOWN_FOLDS, marks_in
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -48,12 +48,17 @@ OFFSETS: Final = "offsets "
 """The prefix of the attribute with the offsets that Kafka's clients commit; the group follows."""
 
 
+def fields_of(state: State, place: SpaceKey) -> FieldSlots:
+    """Return the state of a stream."""
+    table = state.find(place[0], STREAM)
+    return {} if table is None else table.slots.get(place[1], {})
+
+
 def attributes_of(
     state: State, space: SpaceName, name: str, attributes: Iterable[str]
 ) -> dict[str, Any]:
     """Return those of the given attributes that a stream has, without reading the others."""
-    table = state.find(space, STREAM)
-    slots = {} if table is None else table.slots.get(name, {})
+    slots = fields_of(state, (space, name))
     fields = {attribute: slots.get(ATTRIBUTE + attribute) for attribute in attributes}
     return {
         attribute: greatest_value(as_siblings(slot))
@@ -64,8 +69,7 @@ def attributes_of(
 
 def attribute_names(state: State, space: SpaceName, name: str) -> list[str]:
     """Return the names of all attributes of a stream."""
-    table = state.find(space, STREAM)
-    fields = {} if table is None else table.slots.get(name, {})
+    fields = fields_of(state, (space, name))
     return [str(field)[1:] for field in fields if str(field).startswith(ATTRIBUTE)]
 
 

@@ -16,7 +16,7 @@ from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.entries import Field, Slot, as_siblings
 from crdtmem.crdt.streams.event import Event, EventRow, bucket_of, event_of
-from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, STREAM
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, fields_of
 from crdtmem.crdt.streams.publication import KAFKA
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -55,12 +55,6 @@ type Lasts = dict[tuple[int, int], int]
 _MOST_SEQUENCE: Final = 1 << 56
 _THROUGH: Final = STRIPES
 """In place of a stripe: the row has the sequence up to which the other rows describe the cut."""
-
-
-def fields_of(state: State, place: SpaceKey) -> Fields:
-    """Return the state of a stream."""
-    table = state.find(place[0], STREAM)
-    return {} if table is None else table.slots.get(place[1], {})
 
 
 def settings_of(fields: Fields) -> dict[str, Any]:

@@ -19,9 +19,9 @@ from crdtmem import errors
 from crdtmem.api.wire.values import encode_write_options
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import Field, Slot, as_siblings
-from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, greatest_value
+from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, fields_of, greatest_value
 from crdtmem.crdt.streams.rules import RULE
-from crdtmem.crdt.streams.topic import GONE_FIELD, STRIPES, fields_of
+from crdtmem.crdt.streams.topic import GONE_FIELD, STRIPES
 from crdtmem.node.access.gate import Credential
 from crdtmem.node.access.grant import Grant, Role
 from crdtmem.node.access.rules import admit

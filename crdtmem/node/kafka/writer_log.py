@@ -25,8 +25,8 @@ from cachetools import FIFOCache
 
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import ORIGINALS
-from crdtmem.crdt.streams.fields import STREAM
-from crdtmem.crdt.streams.topic import DELETED, ENDED, STRIPES, Gone, fields_of, is_used_by_kafka
+from crdtmem.crdt.streams.fields import STREAM, fields_of
+from crdtmem.crdt.streams.topic import DELETED, ENDED, STRIPES, Gone, is_used_by_kafka
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap, LocalError, NotCaughtUp, Unreachable
 from crdtmem.node.access.key_records import commit_as_node
