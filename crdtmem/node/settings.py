@@ -233,6 +233,14 @@ Label = Annotated[str, Field(pattern=r"^[a-z0-9-]{1,32}$")]
 Pause = Annotated[int, Field(ge=100, le=_DAY_MS)]
 Listed = Annotated[tuple[T, ...], Before(_split_list)]
 Addresses = Annotated[Listed[Annotated[str, After(_check_address)]], Field(max_length=1000)]
+NumberOrAuto = Annotated[int, Field(ge=0)] | Literal["auto"]
+Positive = Annotated[int, Field(ge=1)]
+UpToAnHour = Annotated[int, Field(ge=1, le=3_600_000)]
+BufferBytes = Annotated[int, Field(ge=64 * 1024)]
+Trust = Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)]
+ServiceUrl = Annotated[str, After(_check_service_url)]
+OptionalListen = Annotated[str, After(_check_optional_listen)]
+Spaces = Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)]
 
 
 # ------------------------------------------------------------------ the sections
@@ -256,7 +264,7 @@ class RecallSettings(Section):
     text_prefix: str = OWN_PREFIX
     """The same for each fact, such as "passage: ". After a change all facts are embedded again."""
 
-    url: Annotated[str, After(_check_service_url)] = ""
+    url: ServiceUrl = ""
     """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
     receives the text of every written fact and of every question. A write waits for it for at most
     half of its time-out."""
@@ -275,7 +283,7 @@ class RecallSettings(Section):
     space's facts invalidates all of its answers, so a larger cache helps where many questions come
     between two writes; 0 caches none."""
 
-    index_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    index_bytes: NumberOrAuto = "auto"
     """Most memory for the open indexes of small spaces, and as much again for those of spaces with
     20,000 facts or more; beyond it, those that were searched longest ago are closed. auto: a
     quarter and a half of admission.memory_bytes, which also limit a higher value."""
@@ -343,7 +351,7 @@ def _service_key(path: str, setting: str, content: str = "key") -> str:
 class JudgeSettings(Section):
     """A language model that judges in the background whether facts replace or contradict others."""
 
-    url: Annotated[str, After(_check_service_url)] = ""
+    url: ServiceUrl = ""
     """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
     receives the texts of the facts in judge.spaces. Empty: this node asks no judge."""
 
@@ -356,10 +364,10 @@ class JudgeSettings(Section):
     headers_file: str = ""
     """Path of a file with further headers for the service, one "Name: value" in each line."""
 
-    timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 30_000
+    timeout_ms: UpToAnHour = 30_000
     """How long to wait for one answer. Give all nodes the same value."""
 
-    spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
+    spaces: Spaces = ()
     """The spaces to judge, such as team/notes, each with all spaces below it."""
 
     nearest_facts: Annotated[int, Field(ge=1, le=20)] = 3
@@ -371,7 +379,7 @@ class JudgeSettings(Section):
     screen: bool = False
     """Whether to learn from the verdicts which pairs are worth a call, and skip about half."""
 
-    trust: Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)] = 0
+    trust: Trust = 0
     """Trust of the verdicts. They replace no claim of higher trust, and yield to verdicts of equal
     or higher trust."""
 
@@ -392,7 +400,7 @@ class JudgeSettings(Section):
 class LearnSettings(Section):
     """A language model that learns facts in the background from the turns that agents store."""
 
-    url: Annotated[str, After(_check_service_url)] = ""
+    url: ServiceUrl = ""
     """Address of a service that speaks OpenAI's protocol, such as http://127.0.0.1:11434/v1. It
     receives the turns in learn.spaces, and their nearest facts. Empty: this node learns nothing."""
 
@@ -405,10 +413,10 @@ class LearnSettings(Section):
     headers_file: str = ""
     """Path of a file with further headers for the service, one "Name: value" in each line."""
 
-    timeout_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 120_000
+    timeout_ms: UpToAnHour = 120_000
     """How long to wait for one answer."""
 
-    spaces: Annotated[Listed[Annotated[str, After(_check_space)]], Field(max_length=100)] = ()
+    spaces: Spaces = ()
     """The spaces whose turns are learned from, such as memories or mem0."""
 
     spread: bool = False
@@ -419,7 +427,7 @@ class LearnSettings(Section):
     """Most calls of the model by this node within an hour, for each of learn.spaces. Further turns
     wait."""
 
-    trust: Annotated[int, Field(ge=-(1 << 31), lt=1 << 31)] = 0
+    trust: Trust = 0
     """Highest trust of a learned fact. No fact has more than its turn."""
 
     provider_temperature: bool = False
@@ -550,7 +558,7 @@ class ListenerSettings(Section):
 class HttpSettings(ListenerSettings):
     """The HTTP API: its address, authentication, and limits for one client."""
 
-    listen: Annotated[str, After(_check_optional_listen)] = ""
+    listen: OptionalListen = ""
     """HOST:PORT of the HTTP API. Port 0 takes any free port. Empty: no HTTP. On loopback, a
     client needs the owner's token or an API key. Beyond loopback the node needs
     http.tls.certificate or http.trusted_proxies, and every client needs an API key."""
@@ -604,7 +612,7 @@ class HttpSettings(ListenerSettings):
 class KafkaSettings(ListenerSettings):
     """The listeners for Kafka's clients: see ``docs/kafka-clients.md``."""
 
-    listen: Annotated[str, After(_check_optional_listen)] = ""
+    listen: OptionalListen = ""
     """HOST:PORT for the Kafka clients of this region. Port 0 takes any free port. Empty: none. On
     loopback, a client needs the owner's token or an API key, as the password of SASL's PLAIN.
     Beyond loopback the node needs kafka.tls.certificate, and every client needs an API key."""
@@ -664,7 +672,7 @@ class KafkaSettings(ListenerSettings):
 class AdmissionSettings(Section):
     """Bounds on the unanswered work of all clients together."""
 
-    in_flight_operations: Annotated[int, Field(ge=1)] = 8_192
+    in_flight_operations: Positive = 8_192
     """Unanswered requests of all clients above which clients over their fair share wait. Other
     clients may raise the number to twice as many. The node lowers it, down to an eighth, while
     requests take more than a quarter of a second. A lower value saves memory with very many
@@ -675,15 +683,15 @@ class AdmissionSettings(Section):
     share wait; at least limits.frame_bytes. In memory a request takes several times as much until
     it is answered."""
 
-    unread_bytes: Annotated[int, Field(ge=64 * 1024)] = 64 * _MIB
+    unread_bytes: BufferBytes = 64 * _MIB
     """Bytes of answers that all clients together may leave unread. Beyond it, connections of
     clients that read nothing are closed, the one with most bytes first."""
 
-    streams: Annotated[int, Field(ge=1)] = 1_024
+    streams: Positive = 1_024
     """Feeds, exports and other answers in parts that may be open at once. Each holds a few parts,
     and a feed up to 8 MiB while its reader lags."""
 
-    streams_per_client: Annotated[int, Field(ge=1)] = 64
+    streams_per_client: Positive = 64
     """Most feeds, exports and other answers in parts that one connection may have open. A lower
     value keeps one client from taking all of admission.streams."""
 
@@ -696,12 +704,12 @@ class AdmissionSettings(Section):
     64 KiB of the control protocol. Also how long a client of Kafka may read nothing of its answer.
     A lower value frees sooner the memory that is reserved for a stalled client."""
 
-    least_bytes_per_s: Annotated[int, Field(ge=1)] = 2_048
+    least_bytes_per_s: Positive = 2_048
     """Least rate at which a client must send a request or read an answer; one that falls behind it
     by its time-out of silence is disconnected. The time-outs are admission.receive_ms,
     http.receive_ms and http.stalled_ms. A higher value frees memory and connections sooner."""
 
-    memory_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    memory_bytes: NumberOrAuto = "auto"
     """Memory limit of the process. Above 85 % of it new writes are refused, and replication from
     other members pauses, until the process takes less than 75 %, or less than 85 % for ten seconds;
     reads and deletes go on. auto: the memory of the machine, or the limit of its control group or
@@ -734,7 +742,7 @@ class AdmissionSettings(Section):
 class GroupCommitSettings(Section):
     """How many writes share one fsync."""
 
-    flight_deltas: Annotated[int, Field(ge=1)] = 20_000
+    flight_deltas: Positive = 20_000
     """Most deltas that one fsync makes durable together. A higher value raises throughput under
     load and the delay of the last write in the group; at least limits.batch_deltas."""
 
@@ -746,7 +754,7 @@ class GroupCommitSettings(Section):
 class CheckpointSettings(Section):
     """How often the whole state is written, so that recovery replays only recent log."""
 
-    log_bytes: Annotated[int, Field(ge=64 * 1024)] = 64 * _MIB
+    log_bytes: BufferBytes = 64 * _MIB
     """Least bytes of log after which the next checkpoint is written. If the last checkpoint was
     larger than this, the next one waits until replaying the log would take as long as loading it. A
     lower value shortens recovery, and writes more."""
@@ -755,12 +763,12 @@ class CheckpointSettings(Section):
 class MemorySettings(Section):
     """Which tables are unpacked, and where the chunks of the others lie."""
 
-    unpacked_bytes: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    unpacked_bytes: NumberOrAuto = "auto"
     """Memory for unpacked tables; beyond it, those that were used longest ago are packed. auto: a
     quarter of admission.memory_bytes, at most 256 MiB. A higher value keeps more spaces ready at
     once. The node lowers it while it is short of memory."""
 
-    idle_ms: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    idle_ms: NumberOrAuto = "auto"
     """Time without a read or write after which a table is packed, also within unpacked_bytes; 0
     for never. auto: ten minutes, or never if unpacked_bytes is set."""
 
@@ -793,7 +801,7 @@ class SyncLogSettings(Section):
 class HistorySettings(Section):
     """The history that is kept for reads of the past."""
 
-    retention_days: Annotated[int, Field(ge=0)] | Literal["auto"] = "auto"
+    retention_days: NumberOrAuto = "auto"
     """Days after which deleted and overwritten values leave the history; 0 keeps all, and so does
     auto until the store exceeds sync_log.budget_bytes, from when it keeps 30 days. Reads of an
     older past fail with HistoryGap."""
@@ -832,7 +840,7 @@ class AuditSettings(Section):
 class ClockSettings(Section):
     """When a clock raises an alarm. Causality never depends on clocks."""
 
-    skew_alarm_ms: Annotated[int, Field(ge=1)] = 500
+    skew_alarm_ms: Positive = 500
     """Distance from the cluster's median clock that raises an alarm. Writes beyond it are still
     joined."""
 
@@ -840,11 +848,11 @@ class ClockSettings(Section):
 class ReconnectSettings(Section):
     """Pauses before a lost peer is dialled again: doubling, with jitter, within two bounds."""
 
-    minimum_ms: Annotated[int, Field(ge=1)] = 100
+    minimum_ms: Positive = 100
     """First pause before a lost connection is dialled again. A lower value repairs short breaks
     sooner, and puts more load on a peer that is starting."""
 
-    maximum_ms: Annotated[int, Field(ge=1, le=3_600_000)] = 10_000
+    maximum_ms: UpToAnHour = 10_000
     """Longest pause between two attempts, at least reconnect.minimum_ms. It bounds how late a
     healed link is noticed."""
 
@@ -852,7 +860,7 @@ class ReconnectSettings(Section):
 class FlowControlSettings(Section):
     """Flow control between nodes."""
 
-    credit_window_bytes: Annotated[int, Field(ge=64 * 1024)] = 8 * _MIB
+    credit_window_bytes: BufferBytes = 8 * _MIB
     """Bytes that a peer may send before earlier ones are acknowledged. At least limits.frame_bytes.
     A higher value fills links with a long round trip, and takes more memory per slow peer."""
     compress: bool = True
@@ -902,7 +910,7 @@ class MeshSettings(Section):
 class ProbeSettings(Section):
     """Health and metrics, for orchestrators and Prometheus."""
 
-    listen: Annotated[str, After(_check_optional_listen)] = ""
+    listen: OptionalListen = ""
     """HOST:PORT that answers /livez, /readyz and /metrics. Port 0 takes any free port. It may be
     reachable from other machines: it only reads, and shows no stored data. Empty: none."""
 
