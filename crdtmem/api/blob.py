@@ -137,7 +137,7 @@ class Blob:
             read = await asyncio.gather(*[self._map.get(path, as_of=as_of) for path in paths])
             if None in read:
                 return None
-            parts += map(_unwrap_list, read)
+            parts += map(unwrap_list, read)
         return parts
 
     async def size(self, *, at_least: AnyContext | None = None) -> int | None:
@@ -250,7 +250,7 @@ class Blob:
         siblings = (await self._register.read()).siblings
         described = [found for one in siblings if (found := blob_descriptor(one.value)) is not None]
         kept = {found.get("id") for found in described}
-        unused = {name: _unwrap_list(mark) for name, mark in writes.items() if name not in kept}
+        unused = {name: unwrap_list(mark) for name, mark in writes.items() if name not in kept}
         abandoned_us = 1
         if any(unused.values()):
             believed_us = (await self._backend._node_time(self._map._space)).believed_us
@@ -334,7 +334,7 @@ def small_blob(data: bytes) -> dict[str, Any]:
     return {BLOB: {"size": len(data), "data": data}}
 
 
-def _unwrap_list(value: Any) -> Any:
+def unwrap_list(value: Any) -> Any:
     """Return the first item of a list, and any other value unchanged.
 
     Some resolvers wrap a member of the descriptor in a list, even if it has only one value.

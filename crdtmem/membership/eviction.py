@@ -65,6 +65,7 @@ from crdtmem.membership.eviction_votes import (
     proposal_operation,
     read_promises,
     read_proposals,
+    replica_texts,
     retirement_operation,
     void_members,
     withdrawal_operation,
@@ -664,7 +665,7 @@ class Evictions:
                 alarms[f"{author:x}"] = Alarm(
                     "eviction_contested",
                     f"{replica_text(author)} evicts {_names(others)}, this replica does not",
-                    {"member": replica_text(author), "evictees": _texts(others)},
+                    {"member": replica_text(author), "evictees": replica_texts(others)},
                 )
         for victim, reason in sorted(choice.refused.items()):
             alarms[f"{victim:x} {reason}"] = Alarm(
@@ -698,7 +699,7 @@ def _is_same_round(one: Promise | DecidedEviction, choice: Choice) -> bool:
 
 
 def _names(replicas: Any) -> str:
-    return ", ".join(_texts(replicas))
+    return ", ".join(replica_texts(replicas))
 
 
 def _require_heirs(epoch: Epoch, retiring: frozenset[int]) -> frozenset[int]:
@@ -757,7 +758,3 @@ def _described(epoch: Epoch, replicas: Iterable[int]) -> str:
         f"{member.region}/{member.node or '?'} ({replica_text(member.replica)})"
         for member in records
     )
-
-
-def _texts(replicas: Any) -> list[str]:
-    return [replica_text(replica) for replica in sorted(replicas)]

@@ -159,7 +159,7 @@ def retirement_operation(own: int, heirs: Iterable[int]) -> Operation:
 
     It has a key of its own, so that no other member's proposal supersedes it.
     """
-    return _write(RETIRE_PREFIX, own, "set", _texts(heirs))
+    return _write(RETIRE_PREFIX, own, "set", replica_texts(heirs))
 
 
 def withdrawal_operation(own: int) -> Operation:
@@ -204,7 +204,8 @@ def promise_operation(promise: Promise) -> Operation:
     return _write(PROMISE_PREFIX, promise.author, "set", [promise.omitted, rows, *taken])
 
 
-def _texts(replicas: Iterable[int]) -> list[str]:
+def replica_texts(replicas: Iterable[int]) -> list[str]:
+    """Return the ids of some replicas as texts, in order."""
     return [replica_text(replica) for replica in sorted(replicas)]
 
 

@@ -33,7 +33,7 @@ from crdtmem.crdt.batch import REMOVED, Batch, Segment
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, MAP_TYPE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType, former_holder_of
 from crdtmem.crdt.datatypes.counter import CounterType
-from crdtmem.crdt.datatypes.document import DocumentType
+from crdtmem.crdt.datatypes.document import DocumentType, is_removal
 from crdtmem.crdt.datatypes.fact import CLAIM, DECISION, FactType
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag
 from crdtmem.crdt.datatypes.log import LogType
@@ -579,7 +579,7 @@ def _document(delta: PastDelta, place: Place, state: State) -> Iterator[Operatio
         yield restatement(place, None, delta.value, _options(delta, None))
     elif type(delta.value) is tuple and delta.value[0] is None:
         removed = VersionVector(delta.value[1:])
-        content = [entry for entry in _all_at(place, state) if not _is_removal(entry)]
+        content = [entry for entry in _all_at(place, state) if not is_removal(entry)]
         if content and all(_is_covered(entry, removed) for entry in content):
             yield retraction(place, [entry[0] for entry in content])
 
@@ -600,10 +600,6 @@ def _was_edited_meanwhile(
             others = [one for dot, one, _ in held if dot not in observed and type(one) is dict]
             return any(one.get("exists") and (not own or one.get("hash") != own) for one in others)
     return False
-
-
-def _is_removal(entry: Entry) -> bool:
-    return type(entry[1]) is tuple and entry[1][0] is None
 
 
 def _is_covered(entry: Entry, removed: VersionVector) -> bool:

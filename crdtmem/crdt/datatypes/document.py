@@ -181,7 +181,7 @@ class DocumentType(NestedType):
         would write a long document again. Each waits until the one before is stable.
         """
         held = [entry for _, entries in list(view.fields()) for entry in entries]
-        settled = [entry for entry in held if _is_removal(entry) and stable(entry[0])]
+        settled = [entry for entry in held if is_removal(entry) and stable(entry[0])]
         for entry in held:
             if entry in settled or _is_hidden(entry, settled):
                 view.remove((entry[0],), entry[0])
@@ -228,7 +228,8 @@ def updates_of(entries: Iterable[Entry]) -> list[bytes]:
     return [update_of(entry) for entry in visible(list(entries))]
 
 
-def _is_removal(entry: Entry) -> bool:
+def is_removal(entry: Entry) -> bool:
+    """Return whether an entry of a document records a removal, and has no update."""
     return type(entry[1]) is tuple and entry[1][0] is None
 
 
@@ -289,7 +290,7 @@ def _extent(entries: Iterable[Entry]) -> list[tuple[int, int]]:
 
 def _is_hidden(entry: Entry, removals: Iterable[Entry]) -> bool:
     """Return whether a removal covers everything that a compaction covers."""
-    if type(entry[1]) is not tuple or _is_removal(entry):
+    if type(entry[1]) is not tuple or is_removal(entry):
         return False
     for removal in removals:
         reach = dict(removal[1][1:])
@@ -300,9 +301,9 @@ def _is_hidden(entry: Entry, removals: Iterable[Entry]) -> bool:
 
 def visible(entries: list[Entry]) -> list[Entry]:
     """Return the entries whose updates readers see, compactions first, in canonical order."""
-    removals = [entry for entry in entries if _is_removal(entry)]
+    removals = [entry for entry in entries if is_removal(entry)]
     shown = [
-        entry for entry in entries if not _is_removal(entry) and not _is_hidden(entry, removals)
+        entry for entry in entries if not is_removal(entry) and not _is_hidden(entry, removals)
     ]
     shown.sort(key=lambda entry: (not _is_compaction(entry), canonical_order(entry)))
     return shown

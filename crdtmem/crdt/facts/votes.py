@@ -116,3 +116,8 @@ def _spared(votes: Sequence[Vote], settlements: Sequence[Vote]) -> list[Vote]:
 def is_named(voter: Voter) -> bool:
     """Return whether a voter is an agent or an author, and does not stand for a single entry."""
     return not voter[1].startswith("\0")
+
+
+def dots_of(votes: Iterable[Vote]) -> frozenset[int]:
+    """Return the dots of some votes."""
+    return frozenset([vote.entry[0] for vote in votes])

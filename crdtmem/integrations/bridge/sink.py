@@ -14,7 +14,7 @@ from crdtmem.api.space import Space
 from crdtmem.api.transfer.importing.events import ImportEvent
 from crdtmem.api.transfer.importing.tables import Columns
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.datatypes.fact import SCOPES
+from crdtmem.crdt.datatypes.fact import scopes_in
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import SUBJECTS, WRITTEN, ascending
 from crdtmem.crdt.own_records import BRIDGES
@@ -221,7 +221,7 @@ class ItemWriter:
     ) -> None:
         key, space = self.key_of(item), transaction.space(self._sink.space, about=persons)
         said = {} if item.value is None else self._sink.statement_in(item.value)
-        scopes, former = _scopes_of(said), await self._stored_scopes(key)
+        scopes, former = scopes_in(said), await self._stored_scopes(key)
         if item.value is None or scopes != former:
             with suppress(UnknownName):
                 await _facts(space, former).delete(key=key)
@@ -280,7 +280,7 @@ class ItemWriter:
                 None if held is None else bool(_without_nulls(held) == _without_nulls(item.value))
             )
         said = self._sink.statement_in(item.value)
-        fact = await _facts(self._space, _scopes_of(said)).get(key=key)
+        fact = await _facts(self._space, scopes_in(said)).get(key=key)
         if fact is None:
             return None
         parts = [getattr(fact, name) == said.get(name) for name in ("text", "predicate", "object")]
@@ -297,7 +297,3 @@ def _without_nulls(row: Any) -> Any:
 
 def _facts(space: Space[Any], scopes: Mapping[str, Any] | None) -> Facts:
     return space._facts().of(**scopes) if scopes else space._facts()
-
-
-def _scopes_of(said: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: said[name] for name in SCOPES if said.get(name) is not None}

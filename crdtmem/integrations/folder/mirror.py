@@ -29,6 +29,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from crdtmem.api.files.copies import CommonBase, Fetched, WrittenCopy
+from crdtmem.api.files.paths import parents_of
 from crdtmem.api.files.records import content_hash
 from crdtmem.integrations.folder.steps import (
     AddFiles,
@@ -197,12 +198,12 @@ class Mirror:
         if not paths or not self.problems:
             return
         gone = set(map(self._fold, paths))
-        above = {folder for path in gone for folder in _folders_of(path)}
+        above = {folder for path in gone for folder in parents_of(path)}
         for blocked in [path for path in self.problems if path not in self._known]:
             folded = self._fold(blocked)
             if blocked in self._local or blocked not in self._remote:
                 continue
-            if folded in above or not gone.isdisjoint([folded, *_folders_of(folded)]):
+            if folded in above or not gone.isdisjoint([folded, *parents_of(folded)]):
                 del self.problems[blocked]
                 self._dirty[blocked] = None
 
@@ -660,10 +661,6 @@ class Mirror:
             yield from self._finish_exchange(came)
         if left:
             yield from self._finish_removal(left)
-
-
-def _folders_of(path: str) -> list[str]:
-    return [path[:at] for at, letter in enumerate(path) if letter == "/"]
 
 
 def _is_known(data: bytes, *bases: CommonBase | None) -> bool:

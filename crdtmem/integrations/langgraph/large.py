@@ -19,6 +19,7 @@ from hashlib import blake2b
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.backend import NodeTime
+from crdtmem.api.blob import unwrap_list
 from crdtmem.api.handles import Map
 from crdtmem.api.session import MemoryProtocol, OpenTransaction
 from crdtmem.crdt.batch import SpaceKey
@@ -165,7 +166,7 @@ class Parts:
             parts += await asyncio.gather(*[self._map.get(path) for path in paths])
             if None in parts:
                 return None
-        return b"".join([_single(part) for part in parts])
+        return b"".join([unwrap_list(part) for part in parts])
 
     # ------------------------------------------------------------------ writes
 
@@ -218,7 +219,7 @@ class Parts:
         values = [merged_item(reading), *[freeze(sibling.value) for sibling in reading.siblings]]
         named = {name for value in values for name in _references(value)}
         for name, mark in marks.items():
-            if name not in named and await self._has_ended(_single(mark.value)):
+            if name not in named and await self._has_ended(unwrap_list(mark.value)):
                 await self._remove(name, mark)
 
     async def _has_ended(self, begun_us: int) -> bool:
@@ -332,8 +333,3 @@ def _grouped(
             group.append((name, number, part))
             left -= len(part)
     yield group
-
-
-def _single(value: Any) -> Any:
-    """Return a member that was written once: some resolvers show a single value as a list."""
-    return value[0] if type(value) is list else value

@@ -15,6 +15,8 @@ from typing import Any, Final
 
 from langchain_core.messages import BaseMessage
 
+from crdtmem.api.facts.messages import field_of
+
 _BOTH: Final = "\n\nA concurrent run of this call returned:\n"
 
 _Exchange = list[Any]
@@ -30,7 +32,7 @@ def are_messages(value: Any) -> bool:
 
 def have_ids(value: Any) -> bool:
     """Return whether a value is a list of messages with ids, which counts each of them once."""
-    return are_messages(value) and all(_field(one, "id") for one in value)
+    return are_messages(value) and all(field_of(one, "id") for one in value)
 
 
 def is_final_answer(message: Any) -> bool:
@@ -70,14 +72,10 @@ def merged_messages(
     return [message for at, one in rows for message in (*added.get(at, ()), *one)]
 
 
-def _field(message: Any, name: str) -> Any:
-    return message.get(name) if isinstance(message, Mapping) else getattr(message, name, None)
-
-
 def _exchanges(messages: Sequence[Any]) -> list[_Exchange]:
     found: list[_Exchange] = []
     for message in messages:
-        if found and _field(message, "tool_call_id") and _field(found[-1][0], "tool_calls"):
+        if found and field_of(message, "tool_call_id") and field_of(found[-1][0], "tool_calls"):
             found[-1].append(message)
         else:
             found.append([message])
@@ -94,7 +92,7 @@ def _keyed(
     exchanges: Sequence[_Exchange], base: Sequence[_Exchange], dump: _Dump
 ) -> dict[Hashable, _Exchange]:
     """Return exchanges by a key that each shares with its versions in the other lists."""
-    keys: list[Any] = [_field(one[0], "id") for one in exchanges]
+    keys: list[Any] = [field_of(one[0], "id") for one in exchanges]
     if not all(keys) or len({*keys}) < len(keys):
         old, new = ([dump(one[0]) for one in side] for side in (base, exchanges))
         start = len(_shared([[one] for one in old], [[one] for one in new]))
@@ -115,8 +113,8 @@ def _without_taken_ids(
     """Give a new id to each message under whose id the other branch has added another content."""
     found = {}
     for key, (first, *results) in older.items():
-        content = _field(first, "content")
-        if key not in added or content == _field(added[key][0], "content"):
+        content = field_of(first, "content")
+        if key not in added or content == field_of(added[key][0], "content"):
             found[key] = [first, *results]
             continue
         own = f"{key}-{zlib.crc32(repr(content).encode(errors='replace')):08x}"
@@ -136,7 +134,7 @@ def _merged(base: _Exchange | None, older: _Exchange | None, newer: _Exchange) -
         return older
     first = older[0] if base and newer[0] == base[0] else newer[0]
     old, theirs, ours = (
-        {_field(one, "tool_call_id"): one for one in side[1:]}
+        {field_of(one, "tool_call_id"): one for one in side[1:]}
         for side in (base or [], older, newer)
     )
     results = [_result(old.get(call), theirs.get(call), ours.get(call)) for call in _calls(first)]
@@ -149,7 +147,7 @@ def _result(base: Any, older: Any, newer: Any) -> Any:
         return newer
     if newer is None or newer == base:
         return older
-    one, other = _field(older, "content"), _field(newer, "content")
+    one, other = field_of(older, "content"), field_of(newer, "content")
     if type(one) is type(other) is str:
         theirs, ours = one.split(_BOTH), other.split(_BOTH)
         return _with(newer, content=_BOTH.join(dict.fromkeys([*theirs, *ours])))
@@ -160,15 +158,15 @@ def _result(base: Any, older: Any, newer: Any) -> Any:
 
 
 def _role(message: Any) -> Any:
-    return _field(message, "role") or _field(message, "type")
+    return field_of(message, "role") or field_of(message, "type")
 
 
 def _calls(message: Any) -> list[Any]:
-    return [_field(call, "id") for call in _field(message, "tool_calls") or ()]
+    return [field_of(call, "id") for call in field_of(message, "tool_calls") or ()]
 
 
 def _is_complete(exchange: _Exchange) -> bool:
-    return {*_calls(exchange[0])} <= {_field(one, "tool_call_id") for one in exchange[1:]}
+    return {*_calls(exchange[0])} <= {field_of(one, "tool_call_id") for one in exchange[1:]}
 
 
 def _last_question(exchanges: Sequence[_Exchange]) -> int:

@@ -176,7 +176,7 @@ class MemoryServer:
         try:
             result = await self._run(ctx, spec, params.arguments or {})
         except CrdtmemError as error:
-            return _failed(_explained(error))
+            return _failed(str(error))
         except ValidationError as error:
             return _failed(explain_arguments(spec, error))
         shown = result[spec.bare] if spec.bare else result
@@ -190,7 +190,7 @@ class MemoryServer:
         try:
             text = await team.call(await self._opened(), author, params.name, arguments)
         except CrdtmemError as error:
-            return _failed(_explained(error))
+            return _failed(str(error))
         return types.CallToolResult(content=[types.TextContent(type="text", text=text)])
 
     @goes_on
@@ -235,7 +235,7 @@ class MemoryServer:
         try:
             result = await self._run(ctx, TOOLS[_READERS[uri]], {})
         except CrdtmemError as error:
-            raise MCPError(types.INTERNAL_ERROR, _explained(error)) from error
+            raise MCPError(types.INTERNAL_ERROR, str(error)) from error
         text = _text_of(result)
         content = types.TextResourceContents(uri=uri, mime_type="application/json", text=text)
         return types.ReadResourceResult(contents=[content])
@@ -289,7 +289,7 @@ class MemoryServer:
                     await feed.close()
             except CrdtmemError as error:
                 if not is_lost:
-                    log.warning("cannot follow the changes: %s", _explained(error))
+                    log.warning("cannot follow the changes: %s", str(error))
                 is_lost = True
                 begun.set()
                 await asyncio.sleep(_PAUSE_S)
@@ -326,10 +326,6 @@ def _described(spec: ToolSpec) -> types.Tool:
 def _failed(text: str) -> types.CallToolResult:
     """Return a tool's result for an error, so that the model reads the text."""
     return types.CallToolResult(content=[types.TextContent(type="text", text=text)], is_error=True)
-
-
-def _explained(error: CrdtmemError) -> str:
-    return f"{error.message} ({error.hint})" if error.hint else error.message
 
 
 def _text_of(result: Any) -> str:

@@ -40,7 +40,7 @@ from crdtmem.crdt.facts.findings import (
 )
 from crdtmem.crdt.facts.sides import chosen_half_life_ms
 from crdtmem.crdt.facts.tally import followed_by, overruled_by, rules_among
-from crdtmem.crdt.facts.votes import Vote, counted, vote_of_claim
+from crdtmem.crdt.facts.votes import Vote, counted, dots_of, vote_of_claim
 from crdtmem.crdt.succession import lifetime
 from crdtmem.crdt.text.wording import spelling_of
 from crdtmem.replica.staging.views import StagedView
@@ -68,10 +68,10 @@ def as_team_write(
     options = replace(options, metadata=metadata)
     held = view.slot(CLAIM)
     stored = [*map(vote_of_claim, view.reader().live(as_slot([*held]) if held else None))]
-    shown = _dots(counted(stored))
+    shown = dots_of(counted(stored))
     if options.observed is not None and shown <= options.observed:
         if options.conditional or operation.name == "delete":
-            options = replace(options, observed=options.observed | _dots(stored))
+            options = replace(options, observed=options.observed | dots_of(stored))
     operation = replace(operation, options=options)
     if not (claim and stored) or claim.get("user") is not None:
         return operation
@@ -174,7 +174,7 @@ def _as_finding(
     trusted = [one for one in stored if one.trust >= view.trust]
     mark = Mark(_new_id(view), half_life_ms=chosen_half_life_ms(trusted), plain=True)
     stamp = Stamp(0, 0, view.now_us, view.author, "", view.trust, None, {FINDING: mark.as_value()})
-    gone = _dots(own)
+    gone = dots_of(own)
     staying = [one for one in stored if one.entry[0] not in gone]
     after = followed_by(vote_of_claim((0, {}, stamp)), staying)
     return _rewritten(operation, claim, own, mark._replace(after=after))
@@ -187,7 +187,7 @@ def _rewritten(
     metadata = options.metadata
     if mark is not UNMARKED:
         metadata = {**metadata, FINDING: mark.as_value()}
-    options = replace(options, observed=_dots(replaced), conditional=False, metadata=metadata)
+    options = replace(options, observed=dots_of(replaced), conditional=False, metadata=metadata)
     changes = {**operation.arguments[0], CLAIM: claim}
     return replace(operation, arguments=(changes, *operation.arguments[1:]), options=options)
 
@@ -212,7 +212,3 @@ def _new_id(view: StagedView) -> bytes:
 
 def _writer_of(vote: Vote) -> tuple[str, str]:
     return vote.entry[2].author, finder_in(vote.entry[2].metadata)
-
-
-def _dots(votes: Iterable[Vote]) -> frozenset[int]:
-    return frozenset([one.entry[0] for one in votes])
