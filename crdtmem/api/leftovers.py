@@ -14,7 +14,7 @@ Deleted text within a document's updates is the matter of ``yjs_removed``.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any, Final
 
 from crdtmem.api.files.records import blob_key, is_alive, is_record, link_key, linked_id
@@ -28,7 +28,7 @@ from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
 from crdtmem.crdt.datatypes.member import parse_field
-from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings
+from crdtmem.crdt.entries import Entry, Field, FieldSlots, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.own_records import CHANNELS, THREADS
 from crdtmem.replica.frozen_views import FrozenViews
@@ -96,7 +96,7 @@ class Leftovers:
         editions = editions_in([(stamp.trust, thaw(value)) for _, value, stamp in held])
         return bool(editions) and merge_editions(editions) != (text_of(updates_of(document)), ())
 
-    def _without_unnamed_parts(self, key: str, place: Mapping[Field, Slot]) -> Any:
+    def _without_unnamed_parts(self, key: str, place: FieldSlots) -> Any:
         """Return a map without the parts of writes that the register of its key does not name."""
         marks = [field for field in place if type(field) is bytes and _WRITES in field]
         writes = {(path[:-2], path[-1]) for path in map(_path_of, marks) if _is_write(path)}

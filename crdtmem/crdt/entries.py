@@ -254,6 +254,10 @@ EMPTY: Final = Siblings()
 type Slot = Entry | Siblings
 type FieldSlots = Mapping[Field, Slot]
 """The slots of one key of a nested datatype, by field."""
+type FieldEntries = tuple[Field, tuple[Entry, ...]]
+"""A field of a key, and the entries in its slot."""
+type SlotEntries = tuple[Field | None, tuple[Entry, ...]]
+"""The same for any datatype: the field is ``None`` where a key has only one slot."""
 
 
 def as_siblings(slot: Slot | None) -> tuple[Entry, ...]:

@@ -31,7 +31,7 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
-from crdtmem.crdt.entries import Entry, Field, as_siblings, pack_dot
+from crdtmem.crdt.entries import Entry, Field, FieldEntries, as_siblings, pack_dot
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.limits import DEFAULT_LIMITS, Limits
@@ -376,12 +376,12 @@ class _Trial:
     def slot(self, field: Field | None = None) -> tuple[Entry, ...]:
         return as_siblings(self._table.slot(self.key, field))
 
-    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[FieldEntries]:
         for field in self._table.fields_below(self.key, prefixes) if prefixes else self._slots:
             if entries := self.slot(field):
                 yield field, entries
 
-    def retried(self, _: set[bytes]) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+    def retried(self, _: set[bytes]) -> Iterator[FieldEntries]:
         """Yield all fields."""
         return self.fields()
 
@@ -412,6 +412,6 @@ class _Trial:
         for field, value in held.items():
             self.put(value, self.supersede(self.slot(field)), field)
 
-    def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
+    def remove_each(self, held: Iterable[FieldEntries]) -> None:
         for field, entries in held:
             self.remove(self.supersede(entries), field)

@@ -10,7 +10,7 @@ each operation id, where there are several.
 from __future__ import annotations
 
 from collections import OrderedDict
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from typing import Any, Final
 
 from crdtmem.crdt.batch import Segment, SpaceName
@@ -20,8 +20,8 @@ from crdtmem.crdt.entries import (
     SEQUENCE_BITS,
     Entry,
     Field,
+    FieldSlots,
     FirstTransactions,
-    Slot,
     as_siblings,
 )
 from crdtmem.crdt.table import State, Table
@@ -54,9 +54,9 @@ class LogOrder:
         self._items: LazyOrder[Field, OrderPosition] = LazyOrder(lambda: self.fields, self._places)
 
     @property
-    def fields(self) -> Mapping[Field, Slot]:
+    def fields(self) -> FieldSlots:
         """The slots of the log, by dot."""
-        fields: Mapping[Field, Slot] = self._table.slots.get(self._key, {})
+        fields: FieldSlots = self._table.slots.get(self._key, {})
         return fields
 
     @property

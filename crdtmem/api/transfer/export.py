@@ -58,6 +58,7 @@ from crdtmem.crdt.entries import (
     WRITTEN,
     Entry,
     Field,
+    FieldSlots,
     Siblings,
     Slot,
     as_siblings,
@@ -634,7 +635,7 @@ def _counter_operations(
 
 
 def _fact_entries(
-    place: Mapping[Field, Slot], reader: SpaceReader
+    place: FieldSlots, reader: SpaceReader
 ) -> Iterator[tuple[Any, list[Entry], bool]]:
     """Yield the claims first, because labels can only be written to an existing fact."""
     place = as_if_unmoved(place) if has_copies(place) else place
@@ -653,9 +654,7 @@ def _fact_entries(
         yield field, live if field == CLAIM or other_of(field) else live[-1:], field == CLAIM
 
 
-def _map_operations(
-    place: Mapping[Field, Slot], reader: SpaceReader
-) -> Iterator[_ExportedOperation]:
+def _map_operations(place: FieldSlots, reader: SpaceReader) -> Iterator[_ExportedOperation]:
     """Yield the operations of every member, according to its datatype."""
     members = MAP_TYPE.places(place)
 

@@ -37,7 +37,16 @@ from typing import Any, ClassVar, Final, Protocol
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import freeze, pack, thaw, unpack
-from crdtmem.crdt.entries import Entry, Field, Siblings, Slot, without_copies
+from crdtmem.crdt.entries import (
+    Entry,
+    Field,
+    FieldEntries,
+    FieldSlots,
+    Siblings,
+    Slot,
+    SlotEntries,
+    without_copies,
+)
 from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
@@ -124,14 +133,14 @@ class WriteView(Protocol):
     def slot(self, field: Field | None = None) -> tuple[Entry, ...]:
         """Return the entries of one place, in dot order; flat datatypes pass no field."""
 
-    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[FieldEntries]:
         """Yield the non-empty fields of the key (nested datatypes).
 
         With prefixes, only the fields that begin with one of them, at a cost that does not depend
         on the other fields. Arrays of one element may then be left out.
         """
 
-    def retried(self, identities: set[bytes]) -> Iterable[tuple[Field, tuple[Entry, ...]]]:
+    def retried(self, identities: set[bytes]) -> Iterable[FieldEntries]:
         """Return fields of a log: all that hold entries of operations that were carried out twice.
 
         ``identities`` are the operation ids. Any other field may be among them.
@@ -168,7 +177,7 @@ class WriteView(Protocol):
     def put_each(self, held: Mapping[Field, Any]) -> None:
         """Stage an entry in each field; it supersedes the entries there as far as allowed."""
 
-    def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
+    def remove_each(self, held: Iterable[FieldEntries]) -> None:
         """Stage, for each field, the removal of the entries that the operation may supersede."""
 
 
@@ -465,9 +474,7 @@ class DataType(ABC):
         """
 
     @abstractmethod
-    def conflicts(
-        self, place: Any, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: Any, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the places of this key with a conflict, each with its live siblings."""
 
     def resolved(self, entries: tuple[Entry, ...], reader: Reader) -> Any:
@@ -532,9 +539,7 @@ class FlatType(DataType):
         """Return whether any entry is live."""
         return bool(reader.live(place))
 
-    def conflicts(
-        self, place: Slot | None, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: Slot | None, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the key itself where several entries are live and that is a conflict."""
         if self.conflicting and is_conflict(entries := reader.live(place)):
             yield None, entries
@@ -557,7 +562,7 @@ class NestedType(DataType):
         yield
         return self.value(held, reader)
 
-    def is_contested(self, several: Mapping[Field, Slot], reader: Reader, also: list[str]) -> bool:
+    def is_contested(self, several: FieldSlots, reader: Reader, also: list[str]) -> bool:
         """Return whether a reading is contested, given its fields with siblings and ``also``."""
         is_displaced = any(name.startswith(DISPLACED) for name in also)
         return is_displaced or any(True for _ in self.conflicts(several, reader))
@@ -573,13 +578,11 @@ class NestedType(DataType):
         observed = view.observed
         return tuple([entry for entries in held for entry in self.noticed(entries, observed)])
 
-    def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
+    def exists(self, place: FieldSlots | None, reader: Reader) -> bool:
         """Return whether any entry of any field is live."""
         return place is not None and any(reader.live(slot) for slot in place.values())
 
-    def conflicts(
-        self, place: Mapping[Field, Slot] | None, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: FieldSlots | None, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the fields where several entries are live and that is a conflict."""
         if self.conflicting and place is not None:
             for field, slot in place.items():

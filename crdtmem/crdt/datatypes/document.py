@@ -42,7 +42,7 @@ from crdtmem.crdt.datatypes.base import (
     live_entries,
 )
 from crdtmem.crdt.datatypes.log import canonical_order
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field, Slot
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, FieldSlots
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.subjects import persons_of, require_same_persons
@@ -137,11 +137,11 @@ class DocumentType(NestedType):
         for entry in content:
             view.remove((entry[0],), entry[0])
 
-    def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
+    def exists(self, place: FieldSlots | None, reader: Reader) -> bool:
         """Return whether any update is visible."""
         return bool(self._shown(place, reader))
 
-    def value(self, place: Mapping[Field, Slot] | None, reader: Reader) -> dict[str, Any]:
+    def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:
         """Return the document's roots as plain values, by name."""
         return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
 
@@ -169,7 +169,7 @@ class DocumentType(NestedType):
         also += [DISPLACED + path for path in sorted(paths)[:MOST_DISPLACED]]
         return plain_value(document)
 
-    def _shown(self, place: Mapping[Field, Slot] | None, reader: Reader) -> list[Entry]:
+    def _shown(self, place: FieldSlots | None, reader: Reader) -> list[Entry]:
         if place is None:
             return []
         return visible([entry for slot in place.values() for entry in reader.live(slot)])

@@ -38,6 +38,7 @@ from crdtmem.crdt.entries import (
     Entry,
     Field,
     FieldSlots,
+    SlotEntries,
     as_siblings,
     dot_text,
     unpack_dot,
@@ -368,9 +369,7 @@ class FactType(NestedType):
         """Return whether the fact has a live claim."""
         return place is not None and bool(reader.live(without_pending(place).get(CLAIM)))
 
-    def conflicts(
-        self, place: FieldSlots | None, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: FieldSlots | None, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the claims if their contents differ."""
         entries = reader.live(None if place is None else without_pending(place).get(CLAIM))
         if len(entries) > 1 and _differ(entries := _competing(entries, reader)):

@@ -36,8 +36,8 @@ from crdtmem.crdt.entries import (
     SEQUENCE_MASK,
     Entry,
     Field,
+    FieldSlots,
     FirstTransactions,
-    Slot,
     dot_text,
     note_transactions,
     originals,
@@ -149,7 +149,7 @@ class LogType(NestedType):
         """Remove every entry that was observed."""
         view.remove_each(list(view.fields()))
 
-    def value(self, place: Mapping[Field, Slot] | None, reader: Reader) -> list[Any]:
+    def value(self, place: FieldSlots | None, reader: Reader) -> list[Any]:
         """Return all values, in canonical order."""
         return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
 

@@ -55,7 +55,7 @@ from crdtmem.crdt.datatypes.member_forms import Forms, put_plain
 from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.edits import ABSENT
 from crdtmem.crdt.edits.reading import stamp_among
-from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, as_siblings
+from crdtmem.crdt.entries import Entry, Field, FieldSlots, Siblings, Slot, SlotEntries, as_siblings
 from crdtmem.crdt.field_order import are_lone
 from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.schemas.declared import describing
@@ -409,9 +409,7 @@ class MapType(NestedType):
             return self._member(arguments[1]).may_expire(arguments[2], tuple(arguments[3:]))
         return operation != "delete"
 
-    def conflicts(
-        self, place: FieldSlots | None, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: FieldSlots | None, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the members that hold concurrent values."""
         for field, slot in (place or {}).items():
             if type(slot) is not Siblings:

@@ -24,7 +24,7 @@ from crdtmem.crdt.batch import array_header
 from crdtmem.crdt.codec import MAX_DEPTH, check_label, pack, unpack
 from crdtmem.crdt.datatypes.base import OWN_DOT, Reader, WriteView
 from crdtmem.crdt.datatypes.register import RegisterType
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, Field, FieldEntries
 from crdtmem.crdt.field_order import begins_with
 from crdtmem.crdt.folds import Folds
 from crdtmem.errors import InvalidValue, LimitExceeded, MalformedFrame
@@ -281,7 +281,7 @@ class MemberView:
         view: Any = self._view
         return int(view.put_changes(base, value, member_field(self.path, self.datatype, field)))
 
-    def retried(self, _: set[bytes]) -> list[tuple[Field, tuple[Entry, ...]]]:
+    def retried(self, _: set[bytes]) -> list[FieldEntries]:
         """Return all fields of the member."""
         return list(self.fields())
 
@@ -308,7 +308,7 @@ class MemberView:
             hint="prolong the map",
         )
 
-    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+    def fields(self, prefixes: tuple[bytes, ...] = ()) -> Iterator[FieldEntries]:
         """Yield the non-empty fields of the member."""
         fields = self._fields
         if fields is None:
@@ -354,7 +354,7 @@ class MemberView:
             {member_field(path, datatype, field): value for field, value in held.items()}
         )
 
-    def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
+    def remove_each(self, held: Iterable[FieldEntries]) -> None:
         """Stage, for each field, the removal of the entries that the operation may supersede."""
         path, datatype = self.path, self.datatype
         self._view.remove_each(

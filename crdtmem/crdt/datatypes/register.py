@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import ChangeView, FlatType, Reader, WriteView, most_trusted
 from crdtmem.crdt.edits import NO_BASE, are_marked, merged_value
-from crdtmem.crdt.entries import Entry, Field, Slot, without_copies
+from crdtmem.crdt.entries import Slot, SlotEntries, without_copies
 from crdtmem.crdt.name_changes import merge_dicts
 from crdtmem.errors import InvalidValue
 
@@ -83,9 +83,7 @@ class RegisterType(_SingleField):
         entries = reader.live(place)
         return thaw(reader.resolve(entries)) if entries else None
 
-    def conflicts(
-        self, place: Slot | None, reader: Reader
-    ) -> Iterator[tuple[Field | None, tuple[Entry, ...]]]:
+    def conflicts(self, place: Slot | None, reader: Reader) -> Iterator[SlotEntries]:
         """Yield the key itself if the reading hides anything that a sibling holds."""
         if reader.hides_any(entries := reader.live(place)):
             yield None, entries

@@ -39,7 +39,7 @@ from crdtmem.crdt.datatypes.remove_wins import (
     stands,
     withdraw,
 )
-from crdtmem.crdt.entries import Entry, Field, Slot
+from crdtmem.crdt.entries import Entry, Field, FieldSlots, Slot
 from crdtmem.crdt.resolvers.order import order_key
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.text.spelling import held_form
@@ -120,11 +120,11 @@ class _ElementSet(NestedType):
         """Return whether the set contains the element of one slot."""
         return bool(reader.live(slot))
 
-    def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
+    def exists(self, place: FieldSlots | None, reader: Reader) -> bool:
         """Return whether the set contains any element."""
         return place is not None and any(self.holds(slot, reader) for slot in place.values())
 
-    def value(self, place: Mapping[Field, Slot] | None, reader: Reader) -> list[Any]:
+    def value(self, place: FieldSlots | None, reader: Reader) -> list[Any]:
         """Return the elements as a list, in the total order of values."""
         return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
 

@@ -27,7 +27,7 @@ from typing import Any, ClassVar, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import freeze, thaw
 from crdtmem.crdt.datatypes.base import Call, NestedType, Reader, WriteView
-from crdtmem.crdt.entries import Field, Slot, as_siblings, parse_dot
+from crdtmem.crdt.entries import FieldSlots, as_siblings, parse_dot
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.streams.fields import (
     ATTRIBUTE,
@@ -194,13 +194,13 @@ class StreamType(NestedType):
             value = exported_rule({"version": value[0], **value[1]})
         return "set", field[1:], value
 
-    def exists(self, place: Mapping[Field, Slot] | None, reader: Reader) -> bool:
+    def exists(self, place: FieldSlots | None, reader: Reader) -> bool:
         """Return whether the stream has an event, group or attribute; cuts alone do not count."""
         return any(
             reader.live(slot) for field, slot in (place or {}).items() if field not in _OF_CUTS
         )
 
-    def value(self, place: Mapping[Field, Slot] | None, reader: Reader) -> dict[str, Any]:
+    def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:
         """Return the latest events, the attributes, and each group's position as a ``Context``.
 
         A part without content is left out.

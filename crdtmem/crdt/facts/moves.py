@@ -22,7 +22,6 @@ and the history leave out all deltas with this metadata.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any, Final
 
 from crdtmem.crdt.entries import (
@@ -35,6 +34,7 @@ from crdtmem.crdt.entries import (
     SEQUENCE_MASK,
     Entry,
     Field,
+    FieldSlots,
     Metadata,
     Slot,
     Stamp,
@@ -113,7 +113,7 @@ def as_original(entry: Entry) -> Entry:
     return dot, entry[1], Stamp(dot >> SEQUENCE_BITS, order, *kept, metadata or NO_METADATA)
 
 
-def pending_copies(fields: Mapping[Field, Slot]) -> list[tuple[Field, Entry]]:
+def pending_copies(fields: FieldSlots) -> list[tuple[Field, Entry]]:
     """Return the pending copies among the fields of a fact, each with its field."""
     marked = {(stamp.replica, stamp.order) for _, _, stamp in as_siblings(fields.get(MOVING))}
     return [
@@ -125,7 +125,7 @@ def pending_copies(fields: Mapping[Field, Slot]) -> list[tuple[Field, Entry]]:
     ]
 
 
-def without_pending[Fields: Mapping[Field, Slot] | None](fields: Fields) -> Fields:
+def without_pending[Fields: FieldSlots | None](fields: Fields) -> Fields:
     """Return the fields of a fact without markers and pending copies; ``None`` stays ``None``."""
     if fields is None or MOVING not in fields:
         return fields
@@ -138,12 +138,12 @@ def without_pending[Fields: Mapping[Field, Slot] | None](fields: Fields) -> Fiel
     return shown  # type: ignore[no-any-return]
 
 
-def has_copies(fields: Mapping[Field, Slot]) -> bool:
+def has_copies(fields: FieldSlots) -> bool:
     """Return whether any field of a fact holds a copy or a marker."""
     return any(is_moved(one[2].metadata) for slot in fields.values() for one in as_siblings(slot))
 
 
-def as_if_unmoved(fields: Mapping[Field, Slot]) -> dict[Field, Slot]:
+def as_if_unmoved(fields: FieldSlots) -> dict[Field, Slot]:
     """Return the fields of a fact without pending copies, and with other copies as originals."""
     return {
         field: as_slot([as_original(entry) for entry in as_siblings(slot)])

@@ -31,7 +31,7 @@ from functools import wraps
 from hashlib import blake2b
 from typing import Any, Final, NamedTuple, cast
 
-from crdtmem.crdt.entries import Field, Siblings, Slot
+from crdtmem.crdt.entries import Field, FieldSlots, Siblings
 from crdtmem.errors import InvalidValue
 
 VERDICTS: Final = "verdicts"
@@ -126,7 +126,7 @@ def other_of(field: Field | None) -> str:
     return str(field).removeprefix(FIELD_PREFIX) if is_verdict else ""
 
 
-def may_conflict(place: Mapping[Field, Slot]) -> bool:
+def may_conflict(place: FieldSlots) -> bool:
     """Return whether the fields of a fact may hold the verdict ``conflicts``."""
     return any(type(slot) is Siblings and other_of(field) for field, slot in place.items())
 

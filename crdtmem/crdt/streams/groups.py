@@ -26,7 +26,14 @@ from heapq import nsmallest
 from itertools import islice
 from typing import Any, Final
 
-from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings, pack_dot, parse_dot, unpack_dot
+from crdtmem.crdt.entries import (
+    Entry,
+    FieldSlots,
+    as_siblings,
+    pack_dot,
+    parse_dot,
+    unpack_dot,
+)
 from crdtmem.crdt.streams.event import BUCKETS
 from crdtmem.crdt.streams.fields import GROUP, LEASES, PROGRESS, joined_position, read_position
 from crdtmem.crdt.version_vector import VersionVector
@@ -172,7 +179,7 @@ def check_selection(selection: Any) -> tuple[Any, ...]:
     )
 
 
-def selected_groups(fields: Mapping[Field, Slot], selection: Sequence[Any]) -> list[list[Any]]:
+def selected_groups(fields: FieldSlots, selection: Sequence[Any]) -> list[list[Any]]:
     """Return the ``stored_group`` of one group of a stream, or of the next groups by name."""
     names = [selection[1]]
     if selection[0] == "groups":

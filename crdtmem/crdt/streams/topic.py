@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.codec import pack, thaw
-from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.entries import FieldSlots, as_siblings
 from crdtmem.crdt.streams.event import Event, EventRow, bucket_of, event_of
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, OFFSETS, fields_of
 from crdtmem.crdt.streams.publication import KAFKA
@@ -48,7 +48,6 @@ COMPACTED: Final = "compacted"
 HOLDS: Final = "holds"
 """Begins the row of a group's offsets with its native position, and the position for retention."""
 
-type Fields = Mapping[Field, Slot]
 type Lasts = dict[tuple[int, int], int]
 """A sequence for each writer and stripe."""
 
@@ -57,12 +56,14 @@ _THROUGH: Final = STRIPES
 """In place of a stripe: the row has the sequence up to which the other rows describe the cut."""
 
 
-def settings_of(fields: Fields) -> dict[str, Any]:
+def settings_of(fields: FieldSlots) -> dict[str, Any]:
     """Return the settings that clients have given a topic, each as it was changed last."""
     return _merged_settings(fields)[0]
 
 
-def with_change_times(fields: Fields, settings: Mapping[str, Any], now_us: int) -> dict[str, Any]:
+def with_change_times(
+    fields: FieldSlots, settings: Mapping[str, Any], now_us: int
+) -> dict[str, Any]:
     """Return the attribute that stores new settings, each with the time of its change."""
     former, times = _merged_settings(fields)
     for name in former.keys() | settings.keys():
@@ -71,7 +72,7 @@ def with_change_times(fields: Fields, settings: Mapping[str, Any], now_us: int) 
     return {**settings, _CHANGED: dict(sorted(times.items()))}
 
 
-def _merged_settings(fields: Fields) -> tuple[dict[str, Any], dict[str, int]]:
+def _merged_settings(fields: FieldSlots) -> tuple[dict[str, Any], dict[str, int]]:
     """Return a topic's settings, and when each was changed; the greatest encoding wins a tie."""
     held = [value for _, value, _ in as_siblings(fields.get(ATTRIBUTE + TOPIC))]
     settings: dict[str, Any] = {}
@@ -101,7 +102,7 @@ def is_compacted(settings: Mapping[str, Any]) -> bool:
     return "compact" in str(settings.get(CLEANUP))
 
 
-def was_compacted(fields: Fields) -> bool:
+def was_compacted(fields: FieldSlots) -> bool:
     """Return whether events replace each other by ``record_key``; that outlasts the setting."""
     return is_compacted(settings_of(fields)) or Gone(fields).has(COMPACTED)
 
@@ -111,7 +112,7 @@ def deletes(settings: Mapping[str, Any]) -> bool:
     return "delete" in str(settings.get(CLEANUP, "delete"))
 
 
-def is_used_by_kafka(fields: Fields, *, has_records: bool) -> bool:
+def is_used_by_kafka(fields: FieldSlots, *, has_records: bool) -> bool:
     """Return whether a stream still exists, and a client has created it, committed or produced."""
     marks = ATTRIBUTE + TOPIC, GONE_FIELD
     if any(name in marks or str(name).startswith(ATTRIBUTE + OFFSETS) for name in fields):
@@ -147,7 +148,7 @@ def record_key(row: EventRow) -> tuple[str, bool, int]:
 class Gone:
     """The last events of a stream's stripes that are gone. Concurrent values join by maximum."""
 
-    def __init__(self, fields: Fields) -> None:
+    def __init__(self, fields: FieldSlots) -> None:
         self._held = _joined([rows for _, rows, _ in as_siblings(fields.get(GONE_FIELD))])
         self.has_changed = False
 
@@ -232,7 +233,7 @@ def stored_holds(rows: Any) -> tuple[VersionVector, VersionVector] | None:
     return None
 
 
-def released_by(fields: Fields, group: str, native: VersionVector) -> VersionVector:
+def released_by(fields: FieldSlots, group: str, native: VersionVector) -> VersionVector:
     """Return the events that a group does not hold back from retention.
 
     These are the events of its ``native`` position. A group of Kafka also releases those that are

@@ -18,7 +18,7 @@ from cachetools import FIFOCache
 from crdtmem import errors
 from crdtmem.api.wire.values import encode_write_options
 from crdtmem.crdt.datatypes.stream import StreamType
-from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.entries import FieldSlots, as_siblings
 from crdtmem.crdt.streams.fields import ATTRIBUTE, CUTS, fields_of, greatest_value
 from crdtmem.crdt.streams.rules import RULE
 from crdtmem.crdt.streams.topic import GONE_FIELD, STRIPES
@@ -266,7 +266,7 @@ class Caller:
         named = [("set", _NAME, topic)] if place.space == DEFAULT_SPACE else []
         await self.change(place, *steps, *named)
 
-    def fields(self, place: Place) -> Mapping[Field, Slot]:
+    def fields(self, place: Place) -> FieldSlots:
         """Return the state of a stream."""
         return fields_of(self.memory.engine.state, place)
 
@@ -284,7 +284,7 @@ class Caller:
         await self.service.logs.learn_cuts(place, self.service.directory.lines)
         return place
 
-    async def topics(self) -> AsyncIterator[tuple[str, Mapping[Field, Slot]]]:
+    async def topics(self) -> AsyncIterator[tuple[str, FieldSlots]]:
         """Yield the first ``_MOST_TOPICS`` topics that the client may read, with their state."""
         shown, count = shown_spaces(self.memory, self.grant), 0
         for number, space in enumerate(await self.memory.spaces(), 1):
@@ -363,13 +363,13 @@ class Caller:
                 return committed
 
 
-def _is_topic(fields: Mapping[Field, Slot]) -> bool:
+def _is_topic(fields: FieldSlots) -> bool:
     """Return whether a stream has more than cuts and rules, which outlast its deletion."""
     lasting = ATTRIBUTE + RULE, GONE_FIELD
     return any(name not in CUTS and not str(name).startswith(lasting) for name in fields)
 
 
-def _created_as(place: Place, fields: Mapping[Field, Slot]) -> str | None:
+def _created_as(place: Place, fields: FieldSlots) -> str | None:
     """Return the name under which a client has created a topic of the default space."""
     held = fields.get(ATTRIBUTE + _NAME) if place.space == DEFAULT_SPACE else None
     name = None if held is None else greatest_value(as_siblings(held))

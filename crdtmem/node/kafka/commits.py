@@ -12,7 +12,7 @@ from contextlib import suppress
 from operator import itemgetter
 from typing import Final
 
-from crdtmem.crdt.entries import Field, Slot, as_siblings
+from crdtmem.crdt.entries import FieldSlots, as_siblings
 from crdtmem.crdt.streams.fields import GROUP, OFFSETS, joined_position
 from crdtmem.crdt.streams.topic import STRIPES
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -57,7 +57,7 @@ def check_coordinator(caller: Caller, name: str) -> Code:
     return Code.COORDINATOR_LOAD_IN_PROGRESS if is_waiting else Code.NONE
 
 
-def groups_in(fields: Mapping[Field, Slot]) -> list[str]:
+def groups_in(fields: FieldSlots) -> list[str]:
     """Return the groups that have committed in a stream, natively or through Kafka."""
     return [name[1:] for name in fields if type(name) is str and name.startswith(GROUP)]
 

@@ -11,7 +11,7 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import shown_claim
-from crdtmem.crdt.entries import Entry, Field
+from crdtmem.crdt.entries import FieldEntries
 from crdtmem.crdt.facts.verdicts import VERDICTS
 from crdtmem.crdt.slices import SLICE, sliced
 from crdtmem.crdt.table import State, Table
@@ -67,7 +67,7 @@ def contested_facts(
 
 def conflict_by_verdicts(
     tables: TableViews, users: UserSpaces, main_space: SpaceName, key: str, reader: SpaceReader
-) -> Iterator[tuple[Field, tuple[Entry, ...]]]:
+) -> Iterator[FieldEntries]:
     """Yield the shown claims of a fact and of its rivals, if the fact heads a conflict."""
 
     def find(fact_id: str) -> Place | None:
