@@ -58,6 +58,7 @@ from typing import Any, Final
 import pycrdt
 
 from crdtmem.coordination.task_homes import members_by_age
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.document import updates_of
@@ -93,10 +94,8 @@ _TIMEOUT_MS: Final = 5_000
 _PAUSE_US: Final = 50_000
 _TEMPORARY: Final = frozenset({"overloaded", "replica_halted", "not_covered", "closed"})
 
-Place = tuple[tuple[str, ...], int, str]
 
-
-def place_of(space: Iterable[str], datatype: str, key: str) -> Place:
+def place_of(space: Iterable[str], datatype: str, key: str) -> KeyPlace:
     """Return a place: the space's name, the datatype's code and the key."""
     return tuple(space), DATATYPES[datatype].code, key
 
@@ -144,7 +143,7 @@ class Client:
         self.number = number
         self.random = world.kernel.random(f"client/{number}")
         self.context = VersionVector()
-        self.remembered: dict[Place, frozenset[int]] = {}
+        self.remembered: dict[KeyPlace, frozenset[int]] = {}
         self._consumer = GroupClient(history, partial(self.random.getrandbits, 64))
         self._operations = 0
         self._node = ""

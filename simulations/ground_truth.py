@@ -25,7 +25,7 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import Batch, Segment, decode_batch, superseded_dots
+from crdtmem.crdt.batch import Batch, Segment, Tips, decode_batch, superseded_dots
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Metadata
@@ -116,7 +116,7 @@ class View:
     run_number: int
     replica: int
     vector: VersionVector
-    tips: Mapping[int, tuple[int, bytes]]
+    tips: Tips
     durable: VersionVector
     news: list[Batch] = field(default_factory=list)
     up: bool = True
@@ -434,7 +434,7 @@ class History(Watcher):
         self,
         known: Mapping[int, int],
         through: Mapping[int, int],
-        tips: Mapping[int, tuple[int, bytes]] | None = None,
+        tips: Tips | None = None,
     ) -> list[Batch]:
         """Return the batches beyond ``known`` up to ``through``, by replica, in sequence.
 

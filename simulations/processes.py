@@ -24,6 +24,7 @@ from crdtmem.api.streams.stream import Stream
 from crdtmem.cli.demo.cluster import RegionNode, until
 from crdtmem.cli.demo.tcp_link import BACKWARD, FORWARD, LinkShape, Relay
 from crdtmem.client.client import Client, connect
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.errors import CrdtmemError, NotCovered, Unreachable
@@ -46,8 +47,6 @@ from simulations.task_steps import task_operation
 
 _START_S: Final = 60.0
 _TIMEOUT_MS: Final = 2_000
-
-Place = tuple[tuple[str, ...], int, str]
 
 
 class Processes:
@@ -221,7 +220,7 @@ class Tally:
 
     outcomes: dict[str, int] = field(default_factory=dict)
     acknowledged: dict[int, int] = field(default_factory=dict)
-    places: dict[Place, None] = field(default_factory=dict)
+    places: dict[KeyPlace, None] = field(default_factory=dict)
 
     def count(self, outcome: str) -> None:
         """Count the outcome of one operation."""

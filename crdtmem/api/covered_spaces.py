@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from crdtmem.api.shards.one_store import refuse_in_one_shard
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.facts.user_groups import group_labels, groups_of
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.space_names import space_text
@@ -95,8 +94,8 @@ def with_groups(replica: Replica, space: SpaceName) -> list[SpaceName]:
 
 
 def covering(
-    replica: Replica, space: SpaceName | None, among: Callable[[SpaceName], bool] | None
-) -> Callable[[SpaceName], bool] | None:
+    replica: Replica, space: SpaceName | None, among: SpaceTest | None
+) -> SpaceTest | None:
     """Return ``among``, narrowed to a space and its groups unless the space is ``None``."""
     if space is None:
         return among

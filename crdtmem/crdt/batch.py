@@ -26,7 +26,7 @@ for it.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import repeat
 from typing import Any, Final
@@ -77,6 +77,12 @@ _TIME_LIMIT_US: Final = 1 << 63
 SpaceName = tuple[str, ...]
 SpaceKey = tuple[SpaceName, str]
 """A space, and a key in it."""
+KeyPlace = tuple[SpaceName, int, str]
+"""A space, the code of a datatype, and a key."""
+SpaceTest = Callable[[SpaceName], bool]
+"""Chooses spaces, such as those that a caller may see."""
+Tips = Mapping[int, tuple[int, bytes]]
+"""By replica, the last sequence and the hash of its latest batch."""
 Superseded = "int | tuple[int, ...]"
 """The dots that a delta supersedes: 0: none; n: the writer's dot n before it; a tuple: these."""
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from crdtmem.api.versions import KeyHistory, VersionPager, VersionRow
 from crdtmem.common.event_loops import retrieve_error
-from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
+from crdtmem.crdt.batch import KeyPlace, Segment, SpaceKey, SpaceName
 from crdtmem.crdt.prolonging import PROLONGS
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import VersionVector
@@ -95,7 +95,7 @@ class PagesInProgress:
     """The pages of one shared read, which fill as the records of the log are added."""
 
     def __init__(self, asked: Iterable[PageRequest]) -> None:
-        self._pages: dict[tuple[SpaceName, int, str], dict[PageRequest, VersionPager]] = {}
+        self._pages: dict[KeyPlace, dict[PageRequest, VersionPager]] = {}
         for one in asked:
             self._pages.setdefault(one[:3], {})[one] = VersionPager(None, one.limit)
 
@@ -122,7 +122,7 @@ class PagesInProgress:
                 if count % _ROWS_AT_ONCE == 0:
                     yield
 
-    def _add(self, place: tuple[SpaceName, int, str], rows: Iterable[VersionRow]) -> None:
+    def _add(self, place: KeyPlace, rows: Iterable[VersionRow]) -> None:
         pages = self._pages.get(place)
         if pages:
             rows = tuple(rows)
@@ -142,7 +142,7 @@ class PagesInProgress:
         return closed
 
 
-def _rows_of_excerpt(excerpt: Excerpt) -> Iterator[tuple[tuple[SpaceName, int, str], VersionRow]]:
+def _rows_of_excerpt(excerpt: Excerpt) -> Iterator[tuple[KeyPlace, VersionRow]]:
     yield from _rows_of(excerpt.segments)
     name, content = excerpt.part or ("", None)
     if name == "chunk" and content is not None:
@@ -153,7 +153,7 @@ def _rows_of_excerpt(excerpt: Excerpt) -> Iterator[tuple[tuple[SpaceName, int, s
 
 def _rows_of(
     segments: Iterable[Segment],
-) -> Iterator[tuple[tuple[SpaceName, int, str], VersionRow]]:
+) -> Iterator[tuple[KeyPlace, VersionRow]]:
     for segment in segments:
         stamp = segment.stamp
         if PROLONGS in stamp.metadata:
@@ -163,7 +163,7 @@ def _rows_of(
             yield (segment.space, segment.datatype, key), row
 
 
-def _rows_of_state(state: State) -> Iterator[tuple[tuple[SpaceName, int, str], VersionRow]]:
+def _rows_of_state(state: State) -> Iterator[tuple[KeyPlace, VersionRow]]:
     for table, key, field, (dot, value, stamp) in state.entries():
         if PROLONGS not in stamp.metadata:
             row = VersionRow(stamp.order, dot, field, value, None, stamp)

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 
 from crdtmem.api.versions import VersionRow
-from crdtmem.crdt.batch import REMOVED, SpaceName
+from crdtmem.crdt.batch import REMOVED, KeyPlace
 from crdtmem.crdt.datatypes import is_of_counter
 from crdtmem.crdt.entries import as_siblings, as_slot
 from crdtmem.crdt.subjects import is_by_erasure
@@ -40,7 +40,7 @@ def hide_erased(erased: ErasedSubjects, past: State) -> Generator[None]:
 
 def shown_versions(
     erased: ErasedSubjects,
-    place: tuple[SpaceName, int, str],
+    place: KeyPlace,
     rows: Iterable[VersionRow],
     joined: VersionVector,
 ) -> Iterator[VersionRow]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.entries import AUTHOR, Metadata
 from crdtmem.crdt.facts.user_spaces import main_space_of
@@ -51,7 +51,7 @@ class AuthorWrites:
     since_us: int
     after: Context
     limit: int
-    among: Callable[[SpaceName], bool] | None = None
+    among: SpaceTest | None = None
 
     def keys_in(self, records: Sequence[LogRecord], published: VersionVector) -> list[Key]:
         """Return the keys of these writes in the published batches among some records."""

@@ -26,7 +26,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
@@ -55,15 +55,13 @@ _PLACES_PER_LOOK: Final = 5_000
 _DELTA_BYTES: Final = 20
 """About the most bytes of a delta besides its field and value."""
 
-_Candidate = tuple[SpaceName, int, str]
-
 
 class Collector:
     """The queue of keys in which entries may become collectible."""
 
     def __init__(self) -> None:
         # Per key the fields to check, or ``None`` for all.
-        self._queue: dict[_Candidate, dict[Field, None] | None] = {}
+        self._queue: dict[KeyPlace, dict[Field, None] | None] = {}
         # The tables whose keys are still to be queued.
         self._tables: OrderedDict[tuple[SpaceName, int], None] = OrderedDict()
         # By main space and id of a queued fact: a vector that covers the removal of its claims.
@@ -116,7 +114,7 @@ class Collector:
                 list(note_collectible_table(found, view))
             self.take_over(found, views.state)
 
-    def _add(self, candidate: _Candidate, fields: dict[Field, None] | None) -> None:
+    def _add(self, candidate: KeyPlace, fields: dict[Field, None] | None) -> None:
         """Add a key to the end of the queue; if it is there already, add only the fields."""
         held = self._queue.setdefault(candidate, fields)
         if fields is None:
@@ -185,7 +183,7 @@ class Collector:
 
     def _may_be_claimed(
         self,
-        candidate: _Candidate,
+        candidate: KeyPlace,
         joined: VersionVector,
         stable: VersionVector,
         users: UserSpaces | None,
@@ -202,7 +200,7 @@ class Collector:
             self._unclaimed_at.setdefault((main_space_of(space), key), joined)
         )
 
-    def _forget_removal(self, candidate: _Candidate) -> None:
+    def _forget_removal(self, candidate: KeyPlace) -> None:
         if candidate[1] == FACT:
             self._unclaimed_at.pop((main_space_of(candidate[0]), candidate[2]), None)
 

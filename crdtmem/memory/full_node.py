@@ -25,7 +25,7 @@ from functools import partial
 from heapq import heappop, heappush
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import REMOVED, SpaceKey, SpaceName
+from crdtmem.crdt.batch import REMOVED, KeyPlace, SpaceKey, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER, SET
 from crdtmem.crdt.entries import as_siblings
@@ -82,8 +82,6 @@ _ALL, _MOST, _HALF = 1.0, 0.75, 0.5
 _OF_GROUPS: Final = (GROUP, PROGRESS, LEASES, ATTRIBUTE + OFFSETS)
 _MEMBER_OPERATION: Final = 2
 """The index of the member's operation among the arguments of ``apply``."""
-
-_Place = tuple[SpaceName, int, str]
 
 
 def admit_while_full(admission: AdmissionControl, replica: Replica, written: Transaction) -> None:
@@ -162,10 +160,10 @@ def _writes_no_entry(stage: TransactionStage) -> bool:
 # ------------------------------------------------------------------ records
 
 
-def _places_of_removals(steps: Iterable[PutRun | Operation]) -> set[_Place]:
+def _places_of_removals(steps: Iterable[PutRun | Operation]) -> set[KeyPlace]:
     """Return the keys of policies, and those to which a transaction applies only removals."""
-    removals: set[_Place] = set()
-    others: set[_Place] = set()
+    removals: set[KeyPlace] = set()
+    others: set[KeyPlace] = set()
     for step in steps:
         space = main_space_of(step.space)
         if isinstance(step, PutRun):
@@ -177,7 +175,7 @@ def _places_of_removals(steps: Iterable[PutRun | Operation]) -> set[_Place]:
     return removals - others
 
 
-def _is_record(growth: Growth, removals: set[_Place]) -> bool:
+def _is_record(growth: Growth, removals: set[KeyPlace]) -> bool:
     """Return whether an addition is one of the small records that go with freeing memory."""
     table, field, value = growth.table, growth.field, growth.value
     if table.datatype == STREAM:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import (
     AsyncGenerator,
-    Callable,
     Generator,
     Iterable,
 )
@@ -19,7 +18,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.session import Session
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.fold_index import marks_in
 from crdtmem.crdt.version_vector import AnyContext, Context
@@ -91,9 +90,7 @@ class LocalReads:
             self._runtime.spawn(self._slicer.run_when_free(unbuilt.popitem()[1].catch_up()))
         return listed
 
-    async def select_among(
-        self, query: Query, among: Callable[[SpaceName], bool] | None = None
-    ) -> Page:
+    async def select_among(self, query: Query, among: SpaceTest | None = None) -> Page:
         """Return a page of items, only of spaces for which ``among`` is true."""
         require_own_below(self._runtime.engine, query.prefix)
         meanings = await self._meanings() if isinstance(query.near, str) else None
@@ -108,9 +105,7 @@ class LocalReads:
             return await self._slicer.run(self._orders().newest.select(scan))
         return await self.run_listing(select_by_key(scan))
 
-    async def count_among(
-        self, query: Query, among: Callable[[SpaceName], bool] | None = None
-    ) -> int:
+    async def count_among(self, query: Query, among: SpaceTest | None = None) -> int:
         """Return the number of selected items, only of spaces for which ``among`` is true."""
         self._runtime.check_alive()
         require_own_below(self._runtime.engine, query.prefix)
@@ -142,7 +137,7 @@ class LocalReads:
         space: SpaceName | None,
         about: str = "",
         words: Iterable[str] = (),
-        among: Callable[[SpaceName], bool] | None = None,
+        among: SpaceTest | None = None,
         *,
         history: bool = False,
     ) -> AsyncGenerator[Iterable[dict[str, Any] | None]]:
@@ -164,7 +159,7 @@ class LocalReads:
         self,
         query: MentionQuery,
         space: SpaceName | None = None,
-        among: Callable[[SpaceName], bool] | None = None,
+        among: SpaceTest | None = None,
         *,
         with_events: bool = True,
     ) -> list[Mention]:

@@ -25,7 +25,7 @@ from enum import IntEnum
 from itertools import chain
 from typing import Any, Final
 
-from crdtmem.crdt.batch import Batch, SpaceName, decode_batch
+from crdtmem.crdt.batch import Batch, SpaceName, Tips, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -55,8 +55,6 @@ from crdtmem.replica.known_operations import Known
 _MARKER_VERSION: Final = 1
 _REDACTED_VERSION: Final = 2
 _DOTS_PER_PART: Final = 50_000
-
-Tips = Mapping[int, tuple[int, bytes]]
 
 
 class Kind(IntEnum):

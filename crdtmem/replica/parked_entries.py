@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from crdtmem.crdt.batch import Segment, SpaceName
+from crdtmem.crdt.batch import KeyPlace, Segment, SpaceName
 from crdtmem.crdt.entries import Entry, Field, as_siblings
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.prolonging import is_prolongation
@@ -19,8 +19,6 @@ from crdtmem.crdt.table import State, Table
 
 Item = tuple[int, int, SpaceName, int, str, Any]
 """An entry in the queue of expiries: its time, dot, space, datatype, key and field."""
-
-_Place = tuple[SpaceName, int, str]
 
 
 @dataclass(slots=True)
@@ -37,7 +35,7 @@ class ParkedEntries:
     """The parked entries of one replica, by key."""
 
     def __init__(self) -> None:
-        self.keys: dict[_Place, _Key] = {}
+        self.keys: dict[KeyPlace, _Key] = {}
         self._vacant_keys = Counter[SpaceName]()
         self._entries = Counter[SpaceName]()
 
@@ -72,7 +70,7 @@ class ParkedEntries:
         key.items[item[1]] = item
         self._count(item[2], key, slots)
 
-    def discard(self, place: _Place, dot: int) -> None:
+    def discard(self, place: KeyPlace, dot: int) -> None:
         """Stop keeping an entry, if it is parked. Its key counts again."""
         key = self.keys.get(place)
         if key is None or (item := key.items.pop(dot, None)) is None:

@@ -20,12 +20,13 @@ receiving the peer's message.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from hashlib import blake2b
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.crdt.batch import Tips
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.differences import chosen_entries
 from crdtmem.crdt.entries import unpack_dot
@@ -71,7 +72,7 @@ def published_hash(state: State) -> bytes:
     return blake2b(state.folds.packed(state.vector), digest_size=8).digest()
 
 
-def tips_hash(tips: Mapping[int, tuple[int, bytes]]) -> bytes:
+def tips_hash(tips: Tips) -> bytes:
     """Return the 8-byte hash of all tips; it differs where equal vectors have two histories."""
     return blake2b(pack([(one, tips[one]) for one in sorted(tips)]), digest_size=8).digest()
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from crdtmem.api.covered_spaces import covering, with_groups
 from crdtmem.api.transfer.export import PersonFilter, Record, event_record, export_records
-from crdtmem.crdt.batch import SpaceKey, SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName, SpaceTest
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import pack_dot, unpack_dot
 from crdtmem.crdt.own_records import is_unlisted
@@ -56,7 +56,7 @@ class Export:
         runtime: Runtime,
         slicer: Slicer,
         space: SpaceName | None,
-        among: Callable[[SpaceName], bool] | None,
+        among: SpaceTest | None,
     ) -> None:
         replica = self._replica = runtime.engine.replica
         self._spaces = None if space is None else with_groups(replica, space)

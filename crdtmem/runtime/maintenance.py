@@ -17,14 +17,14 @@ events that a peer lacks after a snapshot. An answer is dropped if its engine wa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from copy import copy
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName, decode_batch
+from crdtmem.crdt.batch import SpaceName, Tips, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.redaction import is_redacted
@@ -350,9 +350,7 @@ class _Search:
             self.found.append(data)
 
 
-def _note_verdict(
-    store: Store, retirement: Retirement, tips: Mapping[int, tuple[int, bytes]], *, is_whole: bool
-) -> None:
+def _note_verdict(store: Store, retirement: Retirement, tips: Tips, *, is_whole: bool) -> None:
     """Record a retirement durably, with the ends of the histories that it gives up."""
     if store.broken is not None:
         store.reopen()

@@ -28,7 +28,7 @@ from itertools import islice
 from typing import Final
 
 from crdtmem.coordination.stranded import account_of
-from crdtmem.crdt.batch import BatchHeader, decode_batch, hash_of
+from crdtmem.crdt.batch import BatchHeader, Tips, decode_batch, hash_of
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.redaction import is_redacted
@@ -51,8 +51,6 @@ ACCOUNT: Final = "account"
 """The metadata with what the former id wrote to bounded counters: see ``coordination.stranded``."""
 
 _LOST_MOST: Final = 1_000
-
-Tips = Mapping[int, tuple[int, bytes]]
 
 
 def draw_replica_id(random_bits: Callable[[int], int] = secrets.randbits) -> int:

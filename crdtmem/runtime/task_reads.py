@@ -7,7 +7,7 @@ does not grow with the number of workers that wait.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Generator, Iterable
 from itertools import islice
 from typing import Any, Final
 
@@ -15,7 +15,7 @@ from crdtmem.coordination.decisions import live_entries
 from crdtmem.coordination.task_homes import members_by_age
 from crdtmem.coordination.task_workers import MOST_READ, RECENT_US, live_workers, workers_report
 from crdtmem.coordination.tasks import TaskHome
-from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
+from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName, SpaceTest
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.errors import Overloaded
@@ -62,9 +62,7 @@ class LocalTaskReads:
         name, now_us = engine.replica.names.space(space), self._runtime.date_us()
         return await self._slicer.run(engine.task_index.counts(engine.state, name, now_us))
 
-    async def all_counts(
-        self, among: Callable[[SpaceName], bool] | None = None
-    ) -> dict[SpaceName, dict[str, int]]:
+    async def all_counts(self, among: SpaceTest | None = None) -> dict[SpaceName, dict[str, int]]:
         """Return the counts of each space that has tasks, by its name without the last label.
 
         ``among`` chooses the spaces by their whole names; the others get no index.

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
-from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.batch import Batch, SpaceName, Tips
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -175,7 +175,7 @@ class Delivery(Checker):
         super().__init__(world, history)
         self._new_batches = NewItems(history.log)
         self._before: dict[str, VersionVector] = {}
-        self._tips: dict[str, Mapping[int, tuple[int, bytes]]] = {}
+        self._tips: dict[str, Tips] = {}
 
     def started(self, machine: Machine) -> None:
         """Check the whole recovered vector."""
@@ -217,8 +217,8 @@ class Delivery(Checker):
     def _require_chained(
         self,
         machine: Machine,
-        before: Mapping[int, tuple[int, bytes]],
-        now: Mapping[int, tuple[int, bytes]],
+        before: Tips,
+        now: Tips,
     ) -> None:
         """Fail if a forked id continues with another history than the node had joined.
 

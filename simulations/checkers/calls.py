@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER, REGISTERS
 from crdtmem.crdt.datatypes.flag import DisableWinsFlag
 from crdtmem.crdt.datatypes.set import RemoveWinsSet
@@ -20,7 +20,6 @@ from simulations.checkers.operations import (
     Applied,
     Delta,
     Operations,
-    Place,
     Places,
     RequestedOperation,
     TransactionChecker,
@@ -395,14 +394,14 @@ class Trust(TransactionChecker):
             not delta.removes_only and delta.value.get("trust_ordered") for delta in held + since
         )
 
-    def _check(self, applied: Applied, place: Place) -> None:
+    def _check(self, applied: Applied, place: KeyPlace) -> None:
         histories = self._places.histories(place, applied.basis)
         faults = [_breach_of_trust(applied, place, deltas) for deltas in histories]
         if all(faults):
             raise self.fail(faults[0], applied.call.machine)
 
 
-def _breach_of_trust(applied: Applied, place: Place, deltas: list[Delta]) -> str:
+def _breach_of_trust(applied: Applied, place: KeyPlace, deltas: list[Delta]) -> str:
     """Return how a transaction breaks the order of trust among a key's deltas, or an empty text."""
     trust = applied.call.step.arguments.get("trust", 0)
     first, end = applied.first, applied.first + applied.count

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.bounded import BoundedCounterType, former_holder_of
 from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT
@@ -22,15 +22,7 @@ from simulations.checkers.base import (
     must_be_equal,
     slots_of,
 )
-from simulations.checkers.operations import (
-    Applied,
-    Delta,
-    Operations,
-    Place,
-    Places,
-    covers,
-    place_of,
-)
+from simulations.checkers.operations import Applied, Delta, Operations, Places, covers, place_of
 from simulations.fact_agents import USERS
 from simulations.ground_truth import Call, History
 from simulations.node import Machine
@@ -85,7 +77,7 @@ class Counters(CallChecker):
             self._check(place, call.result.value, call.context, call.machine, exact=False)
 
     def _check(
-        self, place: Place, value: int, vector: Mapping[int, int], where: str, *, exact: bool
+        self, place: KeyPlace, value: int, vector: Mapping[int, int], where: str, *, exact: bool
     ) -> None:
         if any(replica in self.history.forked for replica in vector):
             return
@@ -99,7 +91,7 @@ class Counters(CallChecker):
             message = f"{place} shows {value}; possible is {possible}"
             raise self.fail(message, where)
 
-    def _range(self, place: Place, vector: Mapping[int, int], *, exact: bool) -> tuple[int, int]:
+    def _range(self, place: KeyPlace, vector: Mapping[int, int], *, exact: bool) -> tuple[int, int]:
         """Return the least and the greatest value that a counter may show."""
         known = [applied for applied in self._operations.at(place) if applied.is_in(vector)]
         resets = [applied for applied in known if _resets(applied, place)]
@@ -133,11 +125,11 @@ class Counters(CallChecker):
         return same_run and machine.engine.replica_id == applied.replica
 
 
-def _resets(applied: Applied, place: Place) -> bool:
+def _resets(applied: Applied, place: KeyPlace) -> bool:
     return any(a.place == place and a.name in ("reset", "delete") for a in applied.asked)
 
 
-def _sum(applied: Applied, place: Place, begin: int) -> int:
+def _sum(applied: Applied, place: KeyPlace, begin: int) -> int:
     """Return the sum of a transaction's increments of a key, from the operation ``begin`` on."""
     total = 0
     for item in applied.asked[begin:]:
@@ -147,7 +139,7 @@ def _sum(applied: Applied, place: Place, begin: int) -> int:
     return total
 
 
-def _counted(applied: Applied, place: Place, resets: list[Applied]) -> int:
+def _counted(applied: Applied, place: KeyPlace, resets: list[Applied]) -> int:
     """Return the part of a transaction that no reset had seen, not even one of its own."""
     if any(reset is not applied and reset.saw(applied) for reset in resets):
         return 0
@@ -213,7 +205,7 @@ class Budgets(SampledChecker):
             self._check(place, available, state.vector, machine)
 
     def _check(
-        self, place: Place, available: int, vector: Mapping[int, int], machine: Machine
+        self, place: KeyPlace, available: int, vector: Mapping[int, int], machine: Machine
     ) -> None:
         if self.history.forked or place in self._operations.unchecked:
             return
@@ -252,7 +244,7 @@ class Budgets(SampledChecker):
             message = f"{available} of {place[2]!r} is available of {minted} less {spent}"
             raise self.fail(message, machine)
 
-    def _settled(self, place: Place, vector: Mapping[int, int]) -> dict[int, list[int]]:
+    def _settled(self, place: KeyPlace, vector: Mapping[int, int]) -> dict[int, list[int]]:
         """Return by former holder the amounts that were settled, and burned and spent of these."""
         found: dict[int, list[int]] = {}
         for delta in self._places.deltas(*place):
@@ -302,7 +294,7 @@ class Documents(SampledChecker):
             if place[1] == DOCUMENT and place not in self._operations.unchecked:
                 self._check(machine, place)
 
-    def _check(self, machine: Machine, place: Place) -> None:
+    def _check(self, machine: Machine, place: KeyPlace) -> None:
         vector = machine.engine.state.vector
         known = [applied for applied in self._operations.at(place) if applied.is_in(vector)]
         if any(len(self._operations.copies[applied.operation_id]) > 1 for applied in known):
@@ -315,7 +307,7 @@ class Documents(SampledChecker):
             raise self.fail(message, machine)
 
     def _updates(
-        self, place: Place, known: list[Applied], vector: Mapping[int, int]
+        self, place: KeyPlace, known: list[Applied], vector: Mapping[int, int]
     ) -> list[bytes]:
         """Return the updates that no delete had seen, in the order of their dots."""
         deletes = [applied for applied in known if _resets(applied, place)]
@@ -489,7 +481,7 @@ class WholeFacts(SampledChecker):
                 calls = [one for one in self._operations.at(place) if one.is_in(vector)]
                 self._check(machine, place, calls)
 
-    def _check(self, machine: Machine, place: Place, calls: list[Applied]) -> None:
+    def _check(self, machine: Machine, place: KeyPlace, calls: list[Applied]) -> None:
         by_dot = {one.first + at: one for one in calls for at in range(one.count)}
         vector = machine.engine.state.vector
         deltas = [delta for delta in self._places.deltas(*place) if covers(vector, delta.dot)]
@@ -518,7 +510,7 @@ def _is_claimed(held: Iterable[Delta], edit: Delta) -> bool:
     return any(expiry is None or expiry > edit.stamp.physical_us for expiry in expiries)
 
 
-def _words(machine: Machine, place: Place) -> set[str]:
+def _words(machine: Machine, place: KeyPlace) -> set[str]:
     """Return all words in all claims that a node holds of a ledger."""
     space, code, key = place
     slots = slots_of(machine, space, code).get(key, {})

@@ -24,7 +24,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from crdtmem.crdt.batch import Batch
+from crdtmem.crdt.batch import Batch, KeyPlace
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import RESCUE, SEQUENCE_BITS, SEQUENCE_MASK, unpack_dot
 from crdtmem.crdt.streams.fields import BEGIN, EVENT
@@ -34,7 +34,7 @@ from simulations.checkers.base import Checker, NewItems
 from simulations.checkers.batches import collected_by
 from simulations.checkers.beliefs import AHEAD, BEHIND, SMALL_STEP_US, Belief, hears_agreement
 from simulations.checkers.lifetimes import end_of, in_force, prolongations, prolongs
-from simulations.checkers.operations import Applied, Delta, Operations, Place, Places
+from simulations.checkers.operations import Applied, Delta, Operations, Places
 from simulations.ground_truth import History, Written
 from simulations.node import Machine
 from simulations.world import SECOND, World
@@ -163,7 +163,7 @@ class Expiry(Checker):
                 key = segment.keys if type(segment.keys) is str else segment.keys[at]
                 self._check_removal(written, (segment.space, segment.datatype, key), dot)
 
-    def _check_removal(self, written: Written, place: Place, dot: int) -> None:
+    def _check_removal(self, written: Written, place: KeyPlace, dot: int) -> None:
         deltas, basis = self._places.deltas(*place), _basis(self.history, written)
         entry = next(one for one in deltas if one.dot == dot)
         held = in_force([one for one in deltas if basis.covers(one.dot)])
@@ -189,7 +189,7 @@ class Expiry(Checker):
             message = f"{unpack_dot(dot)} at {place[2]!r} was removed {early}"
             raise self.fail(f"{message}; {_excuse(excused_us)}", machine)
 
-    def _is_awaited(self, remover: Machine, place: Place, prolongation: Delta, dot: int) -> bool:
+    def _is_awaited(self, remover: Machine, place: KeyPlace, prolongation: Delta, dot: int) -> bool:
         """Return whether a remover had to wait for a prolongation that it has not joined."""
         batch, replica = self._batch_of(prolongation.dot), prolongation.stamp.replica
         if not self.history.context(batch).covers(dot) and replica != dot >> SEQUENCE_BITS:
@@ -209,7 +209,7 @@ class Expiry(Checker):
                         place = segment.space, segment.datatype, key
                         self._check_cut(written, place, VersionVector.from_flat(value))
 
-    def _check_cut(self, written: Written, place: Place, cut: VersionVector) -> None:
+    def _check_cut(self, written: Written, place: KeyPlace, cut: VersionVector) -> None:
         """Check the age of the events that a policy has cut."""
         machine, basis = self._writer_of(written.batch), _basis(self.history, written)
         if not machine.up or self.history.forked:

@@ -14,13 +14,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from itertools import permutations
 
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, parse_dot, unpack_dot
 from crdtmem.crdt.streams.event import BUCKETS, bucket_of_row
 from crdtmem.crdt.version_vector import VersionVector
 from simulations.checkers.base import Checker
 from simulations.checkers.event_copies import copies_of
-from simulations.checkers.operations import Applied, Delta, Operations, Place, Places, place_of
+from simulations.checkers.operations import Applied, Delta, Operations, Places, place_of
 from simulations.ground_truth import History
 from simulations.group_steps import GROUP, HandledEvents
 from simulations.world import World
@@ -57,7 +58,7 @@ class Groups(Checker):
             self._check_order(events, first)
             self._check_counted_once(place)
 
-    def _rejected(self, place: Place, copies: dict[int, list[int]]) -> Iterator[int]:
+    def _rejected(self, place: KeyPlace, copies: dict[int, list[int]]) -> Iterator[int]:
         """Yield the rejected events and their copies, and check that none was rejected again."""
         published = _entries(self._places.deltas(*place[:2], f"{place[2]}.rejected"), "e")
         by_event: dict[int, list[Delta]] = {}
@@ -79,7 +80,7 @@ class Groups(Checker):
         return basis
 
     def _check_positions(
-        self, place: Place, events: dict[int, Delta], first: dict[int, tuple[int, int]]
+        self, place: KeyPlace, events: dict[int, Delta], first: dict[int, tuple[int, int]]
     ) -> None:
         deltas = {delta.dot: delta for delta in self._places.deltas(*place)}
         uncovered = {dot: _bucket(event) for dot, event in events.items()}
@@ -112,7 +113,7 @@ class Groups(Checker):
                     )
                     raise self.fail(message, call.machine)
 
-    def _check_counted_once(self, place: Place) -> None:
+    def _check_counted_once(self, place: KeyPlace) -> None:
         counts: dict[int, list[Applied]] = {}
         for applied in self._operations.at(place):
             for dot in dict.fromkeys(self._record.counted.get(applied.operation_id, ())):

@@ -30,10 +30,11 @@ from dataclasses import dataclass, field
 from itertools import combinations
 from typing import Any, Final, NamedTuple
 
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.codec import thaw
 from crdtmem.replica.read_results import Reading
 from simulations.checkers.base import CallChecker, lost_entries
-from simulations.checkers.operations import Applied, Operations, Place, Places, place_of
+from simulations.checkers.operations import Applied, Operations, Places, place_of
 from simulations.edit_steps import FIELDS, Parts, Revision, parts_of, shown_by
 from simulations.ground_truth import Call, History
 from simulations.world import World
@@ -90,8 +91,8 @@ class Merges(CallChecker):
         super().__init__(world, history)
         self._operations = history.index(Operations)
         self._places = history.index(Places)
-        self._steps: dict[Place, Mapping[str, Any]] = {}
-        self._writes: dict[Place, dict[Applied, _Write]] = {}
+        self._steps: dict[KeyPlace, Mapping[str, Any]] = {}
+        self._writes: dict[KeyPlace, dict[Applied, _Write]] = {}
 
     def check(self, call: Call) -> None:
         """Check the reading of a step that reads or edits such a value."""
@@ -124,7 +125,7 @@ class Merges(CallChecker):
         if (covered or reading.exists) and (fault := next(_faults(reading, arguments, known), "")):
             raise self.fail(f"{place} {fault}", where)
 
-    def _writes_of(self, place: Place) -> list[_Write]:
+    def _writes_of(self, place: KeyPlace) -> list[_Write]:
         """Return the writes of a key, each after those that it had seen."""
         self._operations.update()
         by_form = self._writes.setdefault(place, {})

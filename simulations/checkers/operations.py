@@ -20,7 +20,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from crdtmem.crdt.batch import REMOVED, Batch, SpaceName
+from crdtmem.crdt.batch import REMOVED, Batch, KeyPlace, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM
@@ -33,11 +33,8 @@ from simulations.ground_truth import Call, History
 from simulations.node import Machine
 from simulations.world import World
 
-Place = tuple[SpaceName, int, str]
-"""A key: its space, its datatype's code, its name."""
 
-
-def place_of(arguments: Mapping[str, Any], datatype: str = "") -> Place:
+def place_of(arguments: Mapping[str, Any], datatype: str = "") -> KeyPlace:
     """Return the place that a step's arguments name; ``datatype`` overrides theirs."""
     code = DATATYPES[datatype or arguments["datatype"]].code
     return tuple(arguments["space"]), code, arguments["key"]
@@ -64,7 +61,7 @@ class Places:
     def __init__(self, history: History) -> None:
         self._history = history
         self._new_batches = NewItems(history.log)
-        self._deltas: dict[Place, list[Delta]] = {}
+        self._deltas: dict[KeyPlace, list[Delta]] = {}
 
     def deltas(self, space: SpaceName, code: int, key: str) -> list[Delta]:
         """Return all deltas of a key that were ever durable."""
@@ -73,7 +70,7 @@ class Places:
                 self._deltas.setdefault(place, []).append(delta)
         return self._deltas.get((space, code, key), [])
 
-    def histories(self, place: Place, vector: Mapping[int, int]) -> list[list[Delta]]:
+    def histories(self, place: KeyPlace, vector: Mapping[int, int]) -> list[list[Delta]]:
         """Return the deltas of a key, once for each history that a replica at a vector may hold.
 
         A vector does not say which history of a forked id was joined, only that a batch of that
@@ -89,7 +86,7 @@ class Places:
                 ]
         return found
 
-    def _branches(self, place: Place, replica: int, last: int) -> list[list[Delta]]:
+    def _branches(self, place: KeyPlace, replica: int, last: int) -> list[list[Delta]]:
         """Return a forked id's deltas of a key, for each of its batches that ends at a sequence."""
         chains = [
             self._history.between({}, {replica: last}, {replica: (last, tip.hash)})
@@ -108,7 +105,7 @@ class Places:
         return live_among(self.deltas(space, code, key), vector)
 
 
-def _deltas_in(batch: Batch) -> Iterator[tuple[Place, Delta]]:
+def _deltas_in(batch: Batch) -> Iterator[tuple[KeyPlace, Delta]]:
     for segment in batch.segments:
         for dot, name, field, value, superseded in segment.deltas():
             place = (segment.space, segment.datatype, name)
@@ -141,7 +138,7 @@ def covers(vector: Mapping[int, int], dot: int) -> bool:
 class RequestedOperation:
     """One requested operation. ``lifetime_us`` is the one that it sets, or prolongs to."""
 
-    place: Place
+    place: KeyPlace
     name: str
     arguments: tuple[Any, ...]
     lifetime_us: int | None = None
@@ -203,7 +200,7 @@ class Operations:
         self._new_batches = NewItems(history.log)
         self._new_calls = NewItems(history.calls)
         self._calls: dict[bytes, list[Call]] = {}
-        self._by_place: dict[Place, list[Applied]] = {}
+        self._by_place: dict[KeyPlace, list[Applied]] = {}
         self.copies: dict[bytes, list[Applied]] = {}
         # The ids of the operations with several copies.
         self.retried: dict[bytes, None] = {}
@@ -211,8 +208,8 @@ class Operations:
         self.found: list[Applied] = []
         # The keys whose state does not follow from the clients' operations: an erasure removes data
         # from each node at another time, and the parts of a rescue have ids of their own.
-        self.unchecked: set[Place] = set()
-        self._personal: dict[str, set[Place]] = {}
+        self.unchecked: set[KeyPlace] = set()
+        self._personal: dict[str, set[KeyPlace]] = {}
 
     def update(self) -> None:
         """Read new calls and batches from the history."""
@@ -270,11 +267,11 @@ class Operations:
         calls = self._calls[applied.operation_id]
         return [call for call in calls if call.replica == applied.replica]
 
-    def places(self) -> list[Place]:
+    def places(self) -> list[KeyPlace]:
         """Return every key that a client transaction concerned, sorted."""
         return sorted(self._by_place)
 
-    def at(self, place: Place) -> list[Applied]:
+    def at(self, place: KeyPlace) -> list[Applied]:
         """Return the transactions that concerned a key, in the order of their discovery."""
         return self._by_place.get(place, [])
 

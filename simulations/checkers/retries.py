@@ -5,12 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.store.base import KIND_BATCH
 from simulations.checkers.base import CallChecker
-from simulations.checkers.operations import Applied, Operations, Place, place_of
+from simulations.checkers.operations import Applied, Operations, place_of
 from simulations.ground_truth import Call, History
 from simulations.node import Machine
 from simulations.operators import is_unattended
@@ -106,7 +107,7 @@ class LastingClients(CallChecker):
             message = f"client {call.client} has lost the writes of {names}, which was only away"
             raise self.fail(message, call.machine)
 
-    def _check_read(self, read: Call, place: Place) -> None:
+    def _check_read(self, read: Call, place: KeyPlace) -> None:
         if place[1] != REGISTER or self.history.forked:
             return
         self._operations.update()

@@ -31,11 +31,12 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.replica.tasks import SPACE_LABEL
 from simulations.checkers.base import CallChecker
-from simulations.checkers.operations import Applied, Operations, Place, RequestedOperation, place_of
+from simulations.checkers.operations import Applied, Operations, RequestedOperation, place_of
 from simulations.checkers.retries import UnprovenRetries
 from simulations.ground_truth import Call, History
 from simulations.world import World
@@ -119,7 +120,7 @@ class Semantics(CallChecker):
             self._operations.update()
             self._check(place_of(arguments), call.result, call.context, call.machine)
 
-    def _check(self, place: Place, reading: Any, vector: Mapping[int, int], where: str) -> None:
+    def _check(self, place: KeyPlace, reading: Any, vector: Mapping[int, int], where: str) -> None:
         if place[0][-1] == SPACE_LABEL:
             # The homes of tasks write these registers too.
             return
@@ -193,7 +194,7 @@ def _first_seen(event: _Event, pop: _Event) -> Applied:
     return event.applied if event.applied.original is first else first
 
 
-def _removes_entries(event: _Event, place: Place) -> bool:
+def _removes_entries(event: _Event, place: KeyPlace) -> bool:
     return event.name == "remove" and _NAMES[place[1]] == "log"
 
 
@@ -244,7 +245,7 @@ def _text(value: Any) -> str:
     return json.dumps(value, sort_keys=True, default=repr)
 
 
-def _events(applied: Applied, place: Place) -> list[_Event]:
+def _events(applied: Applied, place: KeyPlace) -> list[_Event]:
     """Return a transaction's operations on a key, one event per element, in order."""
     found: list[_Event] = []
     itself = (applied, applied.original) if applied.original else (applied,)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
-from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.batch import Batch, KeyPlace, Tips
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, SHAPES
 from crdtmem.crdt.dot_hashes import hash_dots
 from crdtmem.crdt.entries import SEQUENCE_BITS, as_siblings, unpack_dot
@@ -51,9 +51,7 @@ class Model:
         self.vector = VersionVector()
         self.lanes = (0, 0)
 
-    def advance(
-        self, vector: Mapping[int, int], tips: Mapping[int, tuple[int, bytes]] | None = None
-    ) -> None:
+    def advance(self, vector: Mapping[int, int], tips: Tips | None = None) -> None:
         """Move the model to a vector that covers its current one."""
         added: list[int] = []
         superseded: list[int] = []
@@ -175,7 +173,6 @@ _READS: Final = 0.2
 _SAMPLE: Final = 30
 _LATER_US: Final = 3_600_000_000
 _RESOLVED: Final = frozenset(DATATYPES[name].code for name in ("register", "multi_value", "map"))
-Key = tuple[SpaceName, int, str]
 Answers = dict[str, Any]
 
 
@@ -231,7 +228,7 @@ class Agreement(Checker):
         self,
         machine: Machine,
         others: Iterable[Machine],
-        keys: Iterable[Key],
+        keys: Iterable[KeyPlace],
         moments: Sequence[int],
     ) -> None:
         others = [other for other in others if must_be_equal(self.history, machine, other)]
@@ -243,7 +240,7 @@ class Agreement(Checker):
                     if ours != theirs:
                         raise self.fail(_differing_answer(place, ours, theirs, other.name), machine)
 
-    def _readings(self, machine: Machine, place: Key, now_us: int) -> Answers:
+    def _readings(self, machine: Machine, place: KeyPlace, now_us: int) -> Answers:
         """Return all answers of a node about one key, by name."""
         space, code, key = place
         kind = DATATYPES_BY_CODE[code]
@@ -270,13 +267,13 @@ class Agreement(Checker):
         return answers
 
 
-def _differing_answer(place: Key, ours: Answers, theirs: Answers, other: str) -> str:
+def _differing_answer(place: KeyPlace, ours: Answers, theirs: Answers, other: str) -> str:
     """Describe the first answer in which two nodes differ."""
     what = next(name for name in ours | theirs if ours.get(name) != theirs.get(name))
     return f"{place}, {what}: {ours.get(what)!r:.200} here, {theirs.get(what)!r:.200} on {other}"
 
 
-def _expires(machine: Machine, place: Key) -> bool:
+def _expires(machine: Machine, place: KeyPlace) -> bool:
     """Return whether a node holds an entry of this key that expires."""
     space, code, key = place
     held = slots_of(machine, space, code).get(key)
@@ -284,7 +281,7 @@ def _expires(machine: Machine, place: Key) -> bool:
     return any(entry[2].expires_at_us is not None for slot in slots for entry in as_siblings(slot))
 
 
-def _keys(machine: Machine) -> list[Key]:
+def _keys(machine: Machine) -> list[KeyPlace]:
     """Return the place of every key that a node holds, sorted."""
     tables = machine.engine.state.tables
     return sorted((*place, key) for place in tables for key in slots_of(machine, *place))

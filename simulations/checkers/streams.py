@@ -27,7 +27,7 @@ from functools import partial
 from typing import Any
 
 from crdtmem.api.streams.views import ViewCache, view
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.stream import StreamType
 from crdtmem.crdt.entries import SUBJECTS, pack_dot, parse_dot, unpack_dot
@@ -46,7 +46,7 @@ from crdtmem.store.streams.archive import extent_of
 from crdtmem.store.streams.table import EventTable
 from simulations.checkers.base import NewItems, SampledChecker, is_quiet
 from simulations.checkers.event_copies import copies_of
-from simulations.checkers.operations import Delta, Operations, Place, Places, place_of
+from simulations.checkers.operations import Delta, Operations, Places, place_of
 from simulations.fact_agents import event_reader
 from simulations.ground_truth import History
 from simulations.node import Machine
@@ -68,9 +68,9 @@ class Streams(SampledChecker):
         self._operations = history.index(Operations)
         self._places = history.index(Places)
         self._new_batches = NewItems(history.log)
-        self._kept: dict[tuple[str, int, Place], ViewCache] = {}
+        self._kept: dict[tuple[str, int, KeyPlace], ViewCache] = {}
         # By place, the events that any node has shown as final, by their rank.
-        self._final: dict[Place, set[tuple[int, int]]] = {}
+        self._final: dict[KeyPlace, set[tuple[int, int]]] = {}
 
     def published(self, machine: Machine) -> None:
         """Check new cuts at once, and the node at random moments."""
@@ -153,7 +153,7 @@ class Streams(SampledChecker):
                 if folded != [dot for dot in canonical if dot not in later and dot not in optional]:
                     raise self.fail(f"a view of the stream {name} differs from a replay", machine)
 
-    def _begin(self, place: Place, vector: VersionVector | None = None) -> VersionVector:
+    def _begin(self, place: KeyPlace, vector: VersionVector | None = None) -> VersionVector:
         """Return what the cuts of a stream cover, of those within a vector if given."""
         begin = VersionVector()
         for delta in self._places.deltas(*place):
@@ -161,13 +161,13 @@ class Streams(SampledChecker):
                 begin.join(VersionVector.from_flat(delta.value))
         return begin
 
-    def _events(self, place: Place) -> dict[int, Delta]:
+    def _events(self, place: KeyPlace) -> dict[int, Delta]:
         """Return all events that were ever published to a stream."""
         deltas = self._places.deltas(*place)
         return {one.dot: one for one in deltas if one.field == EVENT and not one.removes_only}
 
     def _check_final(
-        self, machine: Machine, place: Place, begin: VersionVector, copies: _Copies
+        self, machine: Machine, place: KeyPlace, begin: VersionVector, copies: _Copies
     ) -> None:
         """Check that the causally stable events of a stream are in canonical order at a node.
 
@@ -191,7 +191,7 @@ class Streams(SampledChecker):
                 raise self.fail(message, machine)
         known.update(shown)
 
-    def _view(self, machine: Machine, place: Place) -> list[int]:
+    def _view(self, machine: Machine, place: KeyPlace) -> list[int]:
         """Return the events of a stream in the order in which a view has folded them."""
         read = partial(event_reader(machine).read, place[0], place[2])
         kept = self._kept.setdefault((machine.name, machine.run_number, place), {})
@@ -202,7 +202,7 @@ class Streams(SampledChecker):
             folded: list[int] = ended.value
         return folded
 
-    def _check_cut(self, place: Place, dot: int) -> None:
+    def _check_cut(self, place: KeyPlace, dot: int) -> None:
         """Check that a retention cut removed no event that is still needed.
 
         An event is needed if a member lacks it, a group has not read it, or it is a recent call
@@ -257,7 +257,7 @@ class Streams(SampledChecker):
         self._check_groups()
 
     def _check_groups(self) -> None:
-        taken: dict[tuple[Place, str], set[int]] = {}
+        taken: dict[tuple[KeyPlace, str], set[int]] = {}
         for call in self.history.calls:
             if call.step.kind == "consume":
                 place, group = place_of(call.step.arguments, "stream"), f"client {call.client}"

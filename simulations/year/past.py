@@ -9,7 +9,7 @@ from random import Random
 from typing import Any, Final, NamedTuple
 
 from crdtmem.api.versions import Version
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.redaction import previous_hash_of
 from crdtmem.crdt.version_vector import Context, VersionVector
@@ -21,9 +21,6 @@ from simulations.checkers.erasure import content_of
 from simulations.errors import SafetyViolation
 from simulations.node import Machine
 from simulations.node_services import finish, histories_of
-
-Place = tuple[SpaceName, int, str]
-"""A space, the code of a datatype, and a key."""
 
 _TEXT: Final = re.compile(rb"text\d{7};")
 
@@ -38,7 +35,7 @@ class _Moment(NamedTuple):
 
     at_us: int
     vector: VersionVector
-    entries: dict[Place, list[Any]]
+    entries: dict[KeyPlace, list[Any]]
 
 
 class Past:
@@ -51,13 +48,13 @@ class Past:
         self.reads = 0
         """The number of reads of the past that were compared."""
 
-    def record(self, machine: Machine, places: Iterable[Place]) -> None:
+    def record(self, machine: Machine, places: Iterable[KeyPlace]) -> None:
         """Record what a machine holds at some places now."""
         now_us = machine.clock.now_us()
         entries = {place: _entries(machine.replica.read(*place, now_us)) for place in places}
         self._moments.append(_Moment(now_us, machine.engine.state.vector.copy(), entries))
 
-    def forget(self, before_us: int, places: Iterable[Place] | None = None) -> None:
+    def forget(self, before_us: int, places: Iterable[KeyPlace] | None = None) -> None:
         """Expect nothing any more of the moments before a time, at some places or at all."""
         while places is None and self._moments and self._moments[0].at_us < before_us:
             self._moments.popleft()
@@ -71,13 +68,15 @@ class Past:
             self._readers[machine.name] = machine.process, histories_of(machine)
         return self._readers[machine.name][1]
 
-    def versions(self, machine: Machine, place: Place) -> list[Version]:
+    def versions(self, machine: Machine, place: KeyPlace) -> list[Version]:
         """Return the versions of a place that a machine lists."""
         # With a cursor, the page is not shared with concurrent callers, which needs an event loop.
         page = self.reader(machine).history(*place, cursor_text(0, pack_dot(1, 1)), LONGEST_PAGE)
         return finish(page).versions
 
-    def require_equal_versions(self, machines: list[Machine], place: Place, since_us: int) -> None:
+    def require_equal_versions(
+        self, machines: list[Machine], place: KeyPlace, since_us: int
+    ) -> None:
         """Fail unless some machines list the same versions of a place since a time."""
         listed = [
             [one for one in self.versions(machine, place) if one.physical_us >= since_us]

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from crdtmem.crdt.batch import decode_batch
+from crdtmem.crdt.batch import KeyPlace, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
 from simulations.checkers.erasure import content_of
@@ -16,7 +16,7 @@ from simulations.fact_agents import key_of
 from simulations.node import Machine
 from simulations.workloads.base import operation, write
 from simulations.year.cluster import DAY_US, HOUR_US, AgingCluster
-from simulations.year.past import Past, Place, require_gone, text, texts_in
+from simulations.year.past import Past, require_gone, text, texts_in
 
 _KEYS: Final = 120
 """Each day changes a few of these values and facts, so most outlive the retention unchanged."""
@@ -53,7 +53,7 @@ class Year:
         # Three disks are lost within the retention, so the history has to outlive its nodes.
         self._pause_days = max(1, retention_days // 4)
         self._texts = self._day = 0
-        self._held: dict[Place, set[str]] = {}
+        self._held: dict[KeyPlace, set[str]] = {}
         # The texts that have left the state, each with the time by which no disk may have it.
         self._ends_us: dict[str, int] = {}
         self.sizes: list[dict[str, int]] = []
@@ -160,7 +160,7 @@ class Year:
             self.cluster.do(machine, "task", {**place, "key": key, **more})
             self.cluster.world.run(0.1)
 
-    def _places_in(self, space: str) -> list[Place]:
+    def _places_in(self, space: str) -> list[KeyPlace]:
         return [place for place in self._held if place[0] == (space,)]
 
     def _record(self, machine: Machine) -> None:

@@ -24,12 +24,12 @@ import base64
 import hashlib
 import json
 import math
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from collections.abc import Generator, Iterable, Iterator, Mapping
 from copy import copy
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from crdtmem.api.transfer.import_notes import NOTE_OF_STREAM, origin_of
-from crdtmem.crdt.batch import SpaceKey, SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName, SpaceTest
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE, MAP_TYPE, DataType
 from crdtmem.crdt.datatypes.base import live_entries, most_trusted
@@ -145,7 +145,7 @@ def export_records(
     views: FrozenViews,
     now_us: int,
     spaces: list[SpaceName] | None = None,
-    among: Callable[[SpaceName], bool] | None = None,
+    among: SpaceTest | None = None,
     person: PersonFilter | None = None,
 ) -> Iterator[Record | None]:
     """Yield a record per entry of the views, sorted by space, type and key, but none of an event.

@@ -32,6 +32,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from crdtmem.api.session import MemoryProtocol
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.codec import freeze, pack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.yjs_updates import materialise, plain_value
@@ -40,9 +41,6 @@ from crdtmem.crdt.policy import IMPORTS_SPACE
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, CountRun, Operation, PutRun, Transaction
-
-LedgerKey = tuple[tuple[str, ...], int, str]
-"""Space, datatype code and key."""
 
 _AT_ONCE: Final = 64
 _ADDITIONS: Final = {"increment": 1, "decrement": -1}
@@ -81,7 +79,7 @@ class Verdict:
     lost: set[Write] = field(default_factory=set)
     faults: list[str] = field(default_factory=list)
 
-    def miss(self, region: str, place: LedgerKey, writes: Iterable[Write], what: str) -> None:
+    def miss(self, region: str, place: KeyPlace, writes: Iterable[Write], what: str) -> None:
         """Record that a region lacks ``writes``."""
         missing = list(writes)
         self.lost.update(missing)
@@ -95,7 +93,7 @@ class Ledger:
     """All acknowledged writes, by place."""
 
     def __init__(self) -> None:
-        self.by_place: dict[LedgerKey, list[Write]] = defaultdict(list)
+        self.by_place: dict[KeyPlace, list[Write]] = defaultdict(list)
         self.acknowledged: Counter[str] = Counter()
         self.context = Context()
 
@@ -134,7 +132,7 @@ class Ledger:
         self,
         region: str,
         client: MemoryProtocol,
-        place: LedgerKey,
+        place: KeyPlace,
         verdict: Verdict,
         limit: asyncio.Semaphore,
     ) -> None:

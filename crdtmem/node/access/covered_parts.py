@@ -7,11 +7,10 @@ which the feed was opened is always sent: an undo reads up to there, and would w
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import Final
 
 from crdtmem.common.wall_clock import elapsed_us
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceTest
 from crdtmem.crdt.version_vector import Context
 from crdtmem.runtime.shared_changes import FeedPiece, SharedPart
 
@@ -21,7 +20,7 @@ _QUIET_US: Final = 5_000_000
 class CoveredParts:
     """Filters the parts of one feed: keeps the changes of spaces for which ``sees`` is true."""
 
-    def __init__(self, sees: Callable[[SpaceName], bool], opened_at: Context) -> None:
+    def __init__(self, sees: SpaceTest, opened_at: Context) -> None:
         self._sees = sees
         self._unreached: Context | None = opened_at
         self._sent_us = elapsed_us()

@@ -6,13 +6,13 @@ plain handlers, and so pays nothing.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from crdtmem.api.wire.values import decode_space
 from crdtmem.api.wire.verbs import VERBS
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 from crdtmem.memory.memory import Memory
 from crdtmem.node.access.grant import Grant, may_see
@@ -46,7 +46,7 @@ def require_owned_body(memory: Memory, body: Any) -> None:
             raise shard.wrong_shard(space)
 
 
-def shown_spaces(memory: Memory, grant: Grant | None) -> Callable[[SpaceName], bool] | None:
+def shown_spaces(memory: Memory, grant: Grant | None) -> SpaceTest | None:
     """Return the test of whether a listing shows a space to a caller; ``None`` if it shows all."""
     shard = memory.engine.replica.shard
     if shard is None:

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
 
 from crdtmem.api.transfer.import_notes import NOTE, unpack_note
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.member import parse_field
@@ -92,7 +92,7 @@ async def _forget(memory: Memory, shard: Shard, is_foreign: _IsForeign) -> None:
         await commit_as_node(memory, part)
 
 
-def _entries(state: State, is_read: Callable[[SpaceName], bool]) -> Iterator[list[_Held]]:
+def _entries(state: State, is_read: SpaceTest) -> Iterator[list[_Held]]:
     """Yield the entries of some spaces, a slice at a time."""
     tables = [table for table in state.tables.values() if is_read(table.space)]
     for table, keys in walk(state, tables):

@@ -24,7 +24,7 @@ from dataclasses import dataclass, field, replace
 from itertools import islice, starmap, takewhile
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.codec import freeze, make_fields_plain
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
@@ -174,7 +174,7 @@ class Scan:
         replica: ReadSide,
         query: Query,
         now_us: int,
-        among: Callable[[SpaceName], bool] | None,
+        among: SpaceTest | None,
     ) -> None:
         self.replica = replica
         self.query = query

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any, NamedTuple
 
-from crdtmem.crdt.batch import Segment, SpaceName, decode_batch
+from crdtmem.crdt.batch import KeyPlace, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Field
@@ -36,7 +36,7 @@ class CopySearch:
     Pass all batches in log order to ``note_copies``. The result is in ``found``.
     """
 
-    def __init__(self, keys: Iterable[tuple[SpaceName, int, str]] = ()) -> None:
+    def __init__(self, keys: Iterable[KeyPlace] = ()) -> None:
         self.keys = set(keys)
         self.found: dict[Copy, None] = {}
         self._named: re.Pattern[bytes] | None = None

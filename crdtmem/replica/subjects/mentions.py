@@ -14,7 +14,7 @@ meet.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Generator, Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from copy import copy
 from dataclasses import asdict, dataclass, field, replace
 from functools import partial
@@ -22,7 +22,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceName, SpaceTest
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
@@ -228,7 +228,7 @@ def mentions(
     state: State,
     query: MentionQuery,
     space: SpaceName | None = None,
-    among: Callable[[SpaceName], bool] | None = None,
+    among: SpaceTest | None = None,
 ) -> Generator[list[Mention]]:
     """Yield what a query finds in one space or in all, in parts; an empty part is a pause.
 
@@ -306,9 +306,7 @@ def _joined_texts(values: Iterable[Any]) -> str:
     return " ".join(texts)
 
 
-def is_sought(
-    name: SpaceName, space: SpaceName | None, among: Callable[[SpaceName], bool] | None
-) -> bool:
+def is_sought(name: SpaceName, space: SpaceName | None, among: SpaceTest | None) -> bool:
     """Return whether a search covers a space; a user's space counts as its main space."""
     name = main_space_of(name)
     covered = space in (None, name) and name not in HIDDEN_SPACES

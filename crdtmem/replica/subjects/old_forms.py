@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from crdtmem.crdt.batch import Segment, SpaceName, decode_batch
+from crdtmem.crdt.batch import Segment, SpaceName, SpaceTest, decode_batch
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
@@ -103,7 +103,7 @@ class UnmarkedCopies(CopySearch):
     are then left out.
     """
 
-    def __init__(self, person: str | None, is_shortened: Callable[[SpaceName], bool]) -> None:
+    def __init__(self, person: str | None, is_shortened: SpaceTest) -> None:
         super().__init__()
         self._person, self._is_shortened = person, is_shortened
         self._sources = DotBitmap()

@@ -12,7 +12,7 @@ from collections.abc import Generator, Iterator
 from copy import copy
 from typing import Any
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.chunks import keys_of
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, user_of
@@ -40,8 +40,6 @@ from crdtmem.replica.subjects.store_items import (
     owner_of,
 )
 
-Key = tuple[SpaceName, int, str]
-
 
 class UnmarkedSearch:
     """One search for a person's unmarked entries, in the state and then in the log."""
@@ -50,9 +48,9 @@ class UnmarkedSearch:
         """``has_old_facts`` says that an earlier release has written to this memory."""
         self._state, self._views = state, TableViews(state, 0)
         self.person, self.has_old_facts = person, has_old_facts
-        self.keys: dict[Key, None] = {}
+        self.keys: dict[KeyPlace, None] = {}
         """The keys that are the person's as a whole; those of facts with their main space."""
-        self.fields: dict[tuple[Key, int], None] = {}
+        self.fields: dict[tuple[KeyPlace, int], None] = {}
         """The dots of the person's entries in logs that may also hold the data of others."""
         self.doubtful = State(state.shapes)
         """A partial state with the items that may be the person's, or something else's."""
@@ -178,7 +176,7 @@ class UnmarkedSearch:
         persons = persons_of(entries)
         return bool(persons) and not any(map(self.person.has_id, persons))
 
-    def keys_of_logged(self, key: Key, field: Field | None, entry: Entry) -> list[Key]:
+    def keys_of_logged(self, key: KeyPlace, field: Field | None, entry: Entry) -> list[KeyPlace]:
         """Return the keys that an entry of the log shows to be the person's. Reads no state."""
         space, datatype, name = key
         if datatype == FACT:
@@ -192,7 +190,7 @@ class UnmarkedSearch:
             return []
         return [key, (space, MAP, name)] if _is_large(entry[1]) else [key]
 
-    def add_past_key(self, key: Key) -> None:
+    def add_past_key(self, key: KeyPlace) -> None:
         """Add a key from ``keys_of_logged``, unless it holds another person's data by now."""
         space, datatype, name = key
         if datatype == FACT:

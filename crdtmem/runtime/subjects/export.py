@@ -8,13 +8,13 @@ writes them into the history before the entries that followed.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Generator, Iterable, Iterator, Set
+from collections.abc import AsyncIterator, Generator, Iterable, Iterator, Set
 from functools import partial
 from itertools import chain
 from typing import Final
 
 from crdtmem.api.transfer.export import PersonFilter, Record, overwritten_records
-from crdtmem.crdt.batch import SpaceKey, SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceKey, SpaceTest
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.document import DocumentType
@@ -34,7 +34,7 @@ from crdtmem.replica.replica import Replica
 from crdtmem.replica.subjects.erased import Found, search
 from crdtmem.replica.subjects.mentions import Mention, MentionQuery, is_sought, mentions
 from crdtmem.replica.subjects.store_items import Person
-from crdtmem.replica.subjects.unmarked import Key, UnmarkedSearch
+from crdtmem.replica.subjects.unmarked import UnmarkedSearch
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import Logged, entries_of, search_log
@@ -56,7 +56,7 @@ async def find_person(
     views: FrozenViews,
     subject: str,
     words: Iterable[str],
-    among: Callable[[SpaceName], bool] | None,
+    among: SpaceTest | None,
     *,
     history: bool,
 ) -> tuple[PersonFilter, AsyncIterator[Iterator[Record]]]:
@@ -139,8 +139,8 @@ async def _past_records(
     views: FrozenViews,
     name: str,
     person: PersonFilter,
-    unmarked: Set[Key],
-    among: Callable[[SpaceName], bool] | None,
+    unmarked: Set[KeyPlace],
+    among: SpaceTest | None,
 ) -> AsyncIterator[Iterator[Record]]:
     """Yield the records of a person's overwritten and deleted entries, in the order of the log."""
     replica, known, documents = runtime.engine.replica, DotBitmap(), set[SpaceKey]()
@@ -182,7 +182,7 @@ def _is_shown(replica: Replica, one: Logged) -> bool:
     return not is_erased and not erased.erasure_by_place(*one[:4], dot)
 
 
-def _versions_in(name: str, unmarked: Set[Key], record: LogRecord) -> list[Logged]:
+def _versions_in(name: str, unmarked: Set[KeyPlace], record: LogRecord) -> list[Logged]:
     """Return a record's entries that name a subject, or lie at one of the ``unmarked`` keys."""
     if not unmarked and pack(name) not in record.data:
         return []
@@ -194,7 +194,7 @@ def _versions_in(name: str, unmarked: Set[Key], record: LogRecord) -> list[Logge
     ]
 
 
-def _is_unmarked_version(one: Logged, unmarked: Set[Key]) -> bool:
+def _is_unmarked_version(one: Logged, unmarked: Set[KeyPlace]) -> bool:
     """Return whether an entry lies at one of some keys; an item with other marks does not."""
     is_own = one.datatype == FACT or not one.entry[2].metadata.get(SUBJECTS)
     return is_own and (main_space_of(one.space), one.datatype, one.key) in unmarked

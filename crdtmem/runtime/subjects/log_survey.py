@@ -28,7 +28,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import Batch, Segment, SpaceName, decode_batch
+from crdtmem.crdt.batch import Batch, KeyPlace, Segment, SpaceName, decode_batch
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import unpack_keys
@@ -73,8 +73,6 @@ _SLICE_BYTES: Final = 1 << 20
 _UNBACKED: Final = UNBACKED_PREFIX.encode()
 _MARKS: Final = (pack(SUBJECTS), pack(ERASES))
 """What a batch contains if it may hold entries with subjects, or their removals."""
-
-_Place = tuple[SpaceName, int, str]
 
 
 class _LogRange(NamedTuple):
@@ -269,7 +267,7 @@ class LogSurvey:
         return record not in self._held and self._precedes_erasure(record)
 
     def _removes_erased(
-        self, place: _Place, field: Field | None, dot: int, superseded: Sequence[int]
+        self, place: KeyPlace, field: Field | None, dot: int, superseded: Sequence[int]
     ) -> bool:
         """Return whether a removal supersedes only erased entries, which the log need not hold."""
         if all(map(self.gone.__contains__, superseded)):
@@ -300,7 +298,7 @@ class LogSurvey:
     def _note_found(self, erasure: Erasure, dot: int) -> None:
         _cover(self.found.setdefault(erasure.id, VersionVector()), dot)
 
-    def _is_erased(self, place: _Place, field: Field | None, entry: Entry) -> bool:
+    def _is_erased(self, place: KeyPlace, field: Field | None, entry: Entry) -> bool:
         """Return whether an erasure removes an entry, and add that erasure to ``found``."""
         (space, datatype, key), (dot, value, stamp), erased = place, entry, self._erased
         main = main_space_of(space)

@@ -12,7 +12,7 @@ from typing import Any, Final
 from crdtmem.api.blob import blob_descriptor
 from crdtmem.api.files.records import blob_key, is_record
 from crdtmem.api.places import code_of
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import DocumentType
 from crdtmem.crdt.datatypes.fact import FactType
@@ -31,15 +31,13 @@ from crdtmem.replica.subjects.mentions import Mention, shown_field
 _BLOB_DATATYPES: Final = REGISTER, MapType.code
 _FILE_DATATYPES: Final = REGISTER, code_of("multi_value"), DocumentType.code
 
-_Key = tuple[SpaceName, int, str]
-
 
 def places_of(
     views: TableViews, users: UserSpaces, mentions: Iterable[Mention]
 ) -> Generator[None, None, list[Found]]:
     """Return the places of some mentions, each with the entries that it holds, in slices."""
     found: list[Found] = []
-    whole: dict[_Key, None] = {}
+    whole: dict[KeyPlace, None] = {}
     for mention in mentions:
         key = mention.space, code_of(mention.datatype), mention.key
         whole |= dict.fromkeys(_keys_of_same_file(views, *key))
@@ -86,7 +84,7 @@ def _place_of(mention: Mention, dots: Chosen) -> Chosen:
 
 def _keys_of_same_file(
     views: TableViews, space: SpaceName, datatype: int, key: str
-) -> Iterator[_Key]:
+) -> Iterator[KeyPlace]:
     """Yield all keys of the file or blob that a key is a part of; none for any other key."""
     blobs = (
         [key]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable
 from typing import Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.edits import is_stub
@@ -25,7 +25,6 @@ from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import Table
 from crdtmem.crdt.table_walks import walk
 from crdtmem.errors import ConditionFailed
-from crdtmem.replica.subjects.unmarked import Key
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import Logged, entries_of, search_log
@@ -36,7 +35,7 @@ _MOST_NAMED: Final = 5
 
 async def refuse_shared_values(runtime: Runtime, slicer: Slicer, name: str) -> None:
     """Raise ``ConditionFailed`` if a person's erasure would delete such a key."""
-    mixed: dict[Key, frozenset[str]] = {}
+    mixed: dict[KeyPlace, frozenset[str]] = {}
 
     def collect() -> Generator[None]:
         state = yield from runtime.engine.replica.subjects.about(name)
@@ -61,7 +60,7 @@ async def refuse_shared_values(runtime: Runtime, slicer: Slicer, name: str) -> N
         return
     spaces = {space for space, _, _ in mixed}
     first_labels = {pack(space[0]) for space in spaces}
-    first_persons: dict[Key, frozenset[str]] = {}
+    first_persons: dict[KeyPlace, frozenset[str]] = {}
     erased, joined = runtime.engine.replica.erased, runtime.engine.state.vector
     async for logged_versions in search_log(runtime, versions):
         for space, datatype, key, field, entry in logged_versions:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator
 from typing import Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.slices import sliced
@@ -18,7 +18,7 @@ from crdtmem.replica.subjects.copies import Copy
 from crdtmem.replica.subjects.erased import Found
 from crdtmem.replica.subjects.old_forms import may_have_user
 from crdtmem.replica.subjects.store_items import DOUBTFUL_ITEMS, ROOT, Person
-from crdtmem.replica.subjects.unmarked import Key, UnmarkedSearch
+from crdtmem.replica.subjects.unmarked import UnmarkedSearch
 from crdtmem.runtime.asyncio_runtime import Runtime
 from crdtmem.runtime.slices import Slicer
 from crdtmem.runtime.subjects.logged_entries import entries_of, search_log
@@ -74,12 +74,12 @@ async def add_past_keys(runtime: Runtime, slicer: Slicer, search: UnmarkedSearch
 
     may_have_claim = may_have_user(search.person)
 
-    def find(record: LogRecord) -> Iterator[Key]:
+    def find(record: LogRecord) -> Iterator[KeyPlace]:
         if _PACKED_ROOT in record.data or (search.has_old_facts and may_have_claim(record.data)):
             for one in entries_of(record, is_wanted):
                 yield from search.keys_of_logged(one[:3], one.field, one.entry)
 
-    def add(keys: Iterable[Key]) -> Generator[None]:
+    def add(keys: Iterable[KeyPlace]) -> Generator[None]:
         for some in sliced(keys):
             for key in some:
                 search.add_past_key(key)

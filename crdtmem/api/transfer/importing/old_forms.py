@@ -26,8 +26,8 @@ from crdtmem.api.transfer.export import (
 from crdtmem.api.transfer.importing.events import ImportEvent, label
 from crdtmem.api.transfer.importing.planning import plan
 from crdtmem.api.transfer.importing.records import RecordRow
-from crdtmem.api.transfer.importing.stored_keys import Place, StoredKeys
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.api.transfer.importing.stored_keys import StoredKeys
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.entries import ORIGIN, parse_dot, unpack_dot
@@ -84,8 +84,8 @@ class UnmarkedImports:
         self._space = space
         self._stored = stored
         self._logs: dict[tuple[SpaceName, str], frozenset[str]] = {}
-        self._origins: tuple[Place | None, frozenset[str]] = (None, frozenset())
-        self._marked: Place | None = None
+        self._origins: tuple[KeyPlace | None, frozenset[str]] = (None, frozenset())
+        self._marked: KeyPlace | None = None
 
     def note_marked(self, row: RecordRow) -> None:
         """Note that a record has a marker or a note, so that its key need not be read."""

@@ -17,8 +17,8 @@ from crdtmem.api.past_prolongations import read_prolongations
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.export import kind_of, record_options
 from crdtmem.api.transfer.importing.records import RecordRow, operation_id_of
-from crdtmem.api.transfer.importing.stored_keys import Place
 from crdtmem.api.versions import Version
+from crdtmem.crdt.batch import KeyPlace
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import LOG, REGISTER
 from crdtmem.crdt.entries import ORIGIN, SUBJECTS, parse_dot, unpack_dot
@@ -47,7 +47,7 @@ class Renewals:
 
     def __init__(self, memory: MemoryProtocol) -> None:
         self._memory = memory
-        self._place: Place | None = None
+        self._place: KeyPlace | None = None
         self._live: _Copies = {}
         self._past: _Copies | None = None
         # The end to which a planned transaction prolongs the key as a whole.
@@ -101,7 +101,7 @@ def _names_of(entry: EntryView) -> list[str]:
     return [entry.dot, origin] if type(origin) is str else [entry.dot]
 
 
-async def _live_copies(memory: MemoryProtocol, place: Place) -> _Copies:
+async def _live_copies(memory: MemoryProtocol, place: KeyPlace) -> _Copies:
     """Return the entries that a key shows; none if they are too many for one answer."""
     try:
         entries = (await memory.read(*place)).siblings
@@ -115,7 +115,7 @@ async def _live_copies(memory: MemoryProtocol, place: Place) -> _Copies:
     return found
 
 
-async def _past_copies(memory: MemoryProtocol, place: Place) -> _Copies:
+async def _past_copies(memory: MemoryProtocol, place: KeyPlace) -> _Copies:
     """Return the expiring entries in a key's history that nothing but their end has taken away."""
     past = _KeyPast(await read_prolongations(memory, place), is_log=place[1] == LOG)
     after: str | None = None

@@ -9,11 +9,8 @@ from cachetools import FIFOCache
 
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.importing.records import KeyContents
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceName
 from crdtmem.errors import LimitExceeded
-
-Place = tuple[SpaceName, int, str]
-"""A space, the code of a datatype, and a key."""
 
 _TABLES_HELD: Final = 8
 
@@ -24,7 +21,7 @@ class StoredKeys:
     def __init__(self, memory: MemoryProtocol) -> None:
         self._memory = memory
         self._tables = FIFOCache[tuple[SpaceName, int], frozenset[str]](_TABLES_HELD)
-        self._present: tuple[Place | None, KeyContents | None] = (None, None)
+        self._present: tuple[KeyPlace | None, KeyContents | None] = (None, None)
 
     async def holds(self, space: SpaceName, code: int, key: str) -> bool:
         """Return whether a key existed when its datatype was first listed."""
@@ -37,7 +34,7 @@ class StoredKeys:
             table = self._tables[space, code] = frozenset(await self._memory.keys(space, code))
         return table
 
-    async def contents(self, place: Place) -> KeyContents | None:
+    async def contents(self, place: KeyPlace) -> KeyContents | None:
         """Return what a key holds, ``None`` if it is too large for one answer."""
         if self._present[0] != place:
             self._present = place, None
