@@ -58,6 +58,9 @@ _FILES_AT_ONCE: Final = 200
 _BYTES_AT_ONCE: Final = 32 * 1024 * 1024
 _ROUNDS: Final = 50
 
+type _Contents = Mapping[str, bytes | StepRefusal | None]
+"""The contents of files by path: ``None`` for an absent file, or why it could not be read."""
+
 
 class Remote(NamedTuple):
     """A file of the space; ``hash`` is ``None`` where only its content tells it."""
@@ -373,7 +376,7 @@ class Mirror:
 
     def _read(self, paths: Sequence[str]) -> Procedure[dict[str, bytes]]:
         """Read files that may leave the machine."""
-        found: Mapping[str, bytes | StepRefusal | None] = yield ReadFiles(paths)
+        found: _Contents = yield ReadFiles(paths)
         readable: dict[str, bytes] = {}
         for path, data in found.items():
             if isinstance(data, StepRefusal):
@@ -459,7 +462,7 @@ class Mirror:
 
     def _adopt(self, paths: Sequence[str]) -> Procedure[None]:
         """Remember contents that are equal in folder and space."""
-        found: Mapping[str, bytes | StepRefusal | None] = yield ReadFiles(paths)
+        found: _Contents = yield ReadFiles(paths)
         known: list[CommonFile] = []
         for path, data in found.items():
             hashed = content_hash(data) if isinstance(data, bytes) else None
@@ -479,7 +482,7 @@ class Mirror:
         both sides are kept.
         """
         past: Mapping[str, set[str]] = yield PastHashes(paths)
-        found: Mapping[str, bytes | StepRefusal | None] = yield ReadFiles(paths)
+        found: _Contents = yield ReadFiles(paths)
         old = [
             CommonFile(path, self._remote[path].id, CommonBase.of(data))
             for path, data in found.items()
@@ -518,14 +521,10 @@ class Mirror:
             return
         yield Stage({one.path: fetched[one.path].data for one in coming})
         yield from self._remember(coming)
-        replaced: Mapping[str, bytes | StepRefusal | None] = yield ExchangeFiles(
-            [one.path for one in coming]
-        )
+        replaced: _Contents = yield ExchangeFiles([one.path for one in coming])
         yield from self._finish_exchange(replaced)
 
-    def _finish_exchange(
-        self, replaced: Mapping[str, bytes | StepRefusal | None]
-    ) -> Procedure[None]:
+    def _finish_exchange(self, replaced: _Contents) -> Procedure[None]:
         """Record downloaded files as synced, after they were swapped into place.
 
         ``replaced`` has the contents that were swapped out. Local edits in them are saved first.
@@ -543,7 +542,7 @@ class Mirror:
             self._set_local(one.path, one.base.hash)
             self._dirty[one.path] = None
 
-    def _save_unseen(self, taken: Mapping[str, bytes | StepRefusal | None]) -> Procedure[set[str]]:
+    def _save_unseen(self, taken: _Contents) -> Procedure[set[str]]:
         """Write contents into the space that were found in an exchange, and are not known there.
 
         Returns the paths at which the folder keeps what it had, because that was not possible.
@@ -586,7 +585,7 @@ class Mirror:
         yield from self._remember([replace(self._known[path], is_leaving=True) for path in paths])
         yield from self._finish_removal((yield TakeAway(paths)))
 
-    def _finish_removal(self, taken: Mapping[str, bytes | StepRefusal | None]) -> Procedure[None]:
+    def _finish_removal(self, taken: _Contents) -> Procedure[None]:
         """Finish a removal: a file that was edited meanwhile is created in the space again."""
         refused = yield from self._save_unseen(taken)
         gone = [path for path in taken if path not in refused]
