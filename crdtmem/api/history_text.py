@@ -8,20 +8,19 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.text.counted import counted, size_text
 from crdtmem.crdt.text.timestamps import as_text
-
-_SECOND_US = 1_000_000
 
 
 def second_text(time_us: int) -> str:
     """Return the first whole second from a time on, in the form that ``--since`` takes."""
-    return as_text(-(-time_us // _SECOND_US) * _SECOND_US).replace("+00:00", "Z")
+    return as_text(-(-time_us // SECOND_US) * SECOND_US).replace("+00:00", "Z")
 
 
 def period_text(period: Mapping[str, Any]) -> str:
     """Return the number of some changes, and the times between which they were written."""
-    since = second_text(period["since_us"] // _SECOND_US * _SECOND_US)
+    since = second_text(period["since_us"] // SECOND_US * SECOND_US)
     until = second_text(period["until_us"])
     return f"{counted(period['changes'], 'change')} between {since} and {until}"
 

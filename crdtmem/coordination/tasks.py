@@ -42,6 +42,7 @@ from typing import Any, Final
 
 from cachetools import FIFOCache
 
+from crdtmem.common.units import HOUR_US
 from crdtmem.coordination.decisions import (
     PATIENCE_US,
     Decider,
@@ -94,7 +95,6 @@ from crdtmem.replica.tasks import (
 MAX_REQUESTS: Final = 10_000
 """The most requests that wait at one replica; further ones are refused."""
 
-_HOUR_US: Final = 3_600_000_000
 _KEPT_HOURS: Final = 7 * 24
 """How long a finished or cancelled task can be read, unless the policy sets ``tasks_hours``."""
 
@@ -592,7 +592,7 @@ class TaskHome(Decider):
     def _kept_until_us(self, space: SpaceName) -> int:
         """Return the expiry of a task that ends now; it is replicated, so all members agree."""
         hours = self._policy_of(space[:-1]).tasks_hours or _KEPT_HOURS
-        return min(self._now_us + hours * _HOUR_US, LATEST_US)
+        return min(self._now_us + hours * HOUR_US, LATEST_US)
 
     def _prepare_decision(
         self, state: State, written: dict[SpaceKey, Record | None], *read: SpaceKey

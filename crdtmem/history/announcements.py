@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 QUESTION_PREFIX: Final = "asks:"
 """The prefix of the key of a member's latest question; its replica id follows."""
 
-DAY_US: Final = 86_400_000_000
-
 
 class HistoryRecord(NamedTuple):
     """What a member announces beside its gaps. The defaults hold for a member without a record."""

@@ -18,6 +18,7 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Any, Final
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.folds import awaited
 from crdtmem.crdt.version_vector import Context
@@ -29,7 +30,6 @@ ACKNOWLEDGED: Final = "acknowledged"
 """The name of the metadata that holds the epoch's exported value."""
 
 BYTES_PER_S: Final = 64 * 1024
-_SECOND_US: Final = 1_000_000
 
 
 class KeptAcknowledgements:
@@ -37,7 +37,7 @@ class KeptAcknowledgements:
 
     def __init__(self, epoch: Epoch) -> None:
         self._epoch = epoch
-        self._pause_us = _SECOND_US
+        self._pause_us = SECOND_US
         self._at_us: int | None = None
         self.due = False
 
@@ -60,7 +60,7 @@ class KeptAcknowledgements:
         """Return the metadata for the flight that is being staged, and mark it as stored."""
         self.due = self._epoch.has_news = False
         data = pack(self._epoch.to_value())
-        self._pause_us = _SECOND_US * max(1, len(data) // BYTES_PER_S)
+        self._pause_us = SECOND_US * max(1, len(data) // BYTES_PER_S)
         return {ACKNOWLEDGED: data}
 
     def failed(self) -> None:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.common.units import DAY_US
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import AUDIT_SPACE
@@ -41,7 +42,6 @@ _TABLE_BYTES: Final = 1_200
 _SUMMARY_BYTES: Final = 1_800
 """What a packed table takes beyond that."""
 
-_DAY_US: Final = 86_400_000_000
 _LEAST_SPAN_US: Final = 60_000_000
 _TRANSIENT: Final = ("reusable", "write_ahead_log")
 """The kinds that say nothing about the growth of a store."""
@@ -62,7 +62,7 @@ class Growth:
         """
         samples = self._samples
         samples.append((now_us, size_bytes))
-        while samples[0][0] < now_us - _DAY_US:
+        while samples[0][0] < now_us - DAY_US:
             samples.popleft()
         if now_us - samples[0][0] < _LEAST_SPAN_US:
             self.bytes_per_day = None
@@ -74,7 +74,7 @@ class Growth:
         (early_us, early), (late_us, late) = (
             map(median, zip(*part, strict=True)) for part in (held[:third], held[-third:])
         )
-        self.bytes_per_day = round((late - early) * _DAY_US / (late_us - early_us))
+        self.bytes_per_day = round((late - early) * DAY_US / (late_us - early_us))
 
 
 class Footprint:

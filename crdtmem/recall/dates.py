@@ -22,6 +22,7 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.text.look_alikes import unified
 from crdtmem.crdt.text.scripts import is_piece
 from crdtmem.recall.cues import is_past_tense
@@ -29,7 +30,6 @@ from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import meaningful_words, word_count, words
 from crdtmem.recall.recent_questions import kept_for_questions
 
-DAY_US: Final = 86_400_000_000
 OUTSIDE, NEAR, WITHIN = 0, 1, 2
 
 _MOST_TIMES: Final = 4

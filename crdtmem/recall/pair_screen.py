@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
+from crdtmem.common.units import DAY_US
 from crdtmem.recall.cues import CHANGE, OWN, marks_of
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.query_terms import STOP_WORDS, words
@@ -35,7 +36,6 @@ _FIT_AFTER: Final = 50
 
 _LETTERS: Final = 1_000
 _NEGATIONS: Final = frozenset({"no", "not", "never", "t", "nothing", "none"})
-_DAY_US: Final = 86_400_000_000
 
 
 class PairScreen:
@@ -97,7 +97,7 @@ class PairScreen:
             len(old & new - STOP_WORDS) / (len(old | new) or 1),
             log1p(len(old)),
             log1p(len(new)),
-            log1p(abs(last_us - first_us) / _DAY_US),
+            log1p(abs(last_us - first_us) / DAY_US),
             all(numbers) and numbers[0] != numbers[1],
             old.isdisjoint(_NEGATIONS) != new.isdisjoint(_NEGATIONS),
             earlier.author == later.author,

@@ -39,6 +39,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.api.facts.search_query import RecallQuery
+from crdtmem.common.units import DAY_US
 from crdtmem.recall.cues import (
     ANYTHING,
     ASKS,
@@ -49,7 +50,6 @@ from crdtmem.recall.cues import (
     WISH,
     Wanted,
 )
-from crdtmem.recall.dates import DAY_US
 from crdtmem.recall.documents import ONE, Catalogue, Slots, ranked
 from crdtmem.recall.embedders.traits import Floor
 from crdtmem.recall.labels import PINNED

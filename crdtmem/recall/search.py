@@ -400,7 +400,8 @@ class SearchService:
         If facts fade, or the question may count from today, its answer holds until midnight.
         """
         # Imported late: the indexer has loaded most of it on its own thread.
-        from crdtmem.recall.dates import DAY_US, named_periods
+        from crdtmem.common.units import DAY_US
+        from crdtmem.recall.dates import named_periods
         from crdtmem.recall.scoring import chosen
 
         half_life_days = self._runtime.engine.replica.policy(space).half_life_days or 0

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -24,7 +25,6 @@ from crdtmem.replica.expiry import ExpiryQueue, Proof
 from crdtmem.replica.removal_rounds import ANSWER_US, RemovalRounds
 from crdtmem.replica.transaction import Operation, Transaction
 
-_DAY_US: Final = 86_400_000_000
 _PART_OF_HISTORY: Final = 30
 _POLL_US: Final = 250_000
 """The interval at which an open round is looked at."""
@@ -119,5 +119,5 @@ class Remover:
 
     def _most_wait_us(self, space: SpaceName, believed_us: int) -> int:
         """Return how long an expired entry of a space may wait for an absent member."""
-        limits_us = self.history_us, (self._policy_of(space).history_days or 0) * _DAY_US
+        limits_us = self.history_us, (self._policy_of(space).history_days or 0) * DAY_US
         return min([one // _PART_OF_HISTORY for one in limits_us if one], default=believed_us)

@@ -23,6 +23,7 @@ from functools import cached_property, partial
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
@@ -52,8 +53,7 @@ _LAST_EXPIRY: Final = "erased"
 _HASHED: Final = ("crdtmem", "hashed")
 _HASH_BYTES: Final = 12
 
-_DAY_US: Final = 24 * 3_600 * 1_000_000
-_REST_US: Final = _DAY_US - 2 * 3_600 * 1_000_000
+_REST_US: Final = DAY_US - 2 * 3_600 * 1_000_000
 """Least time between two expiries: with hourly checks, one expiry per day."""
 _NEVER_US: Final = 1 << 62
 _RETRY_US: Final = 3_600 * 1_000_000
@@ -215,7 +215,7 @@ class _Survey:
         self._leaders = {space: space for space in days}
         self.ends: dict[SpaceName, ExpiryPoint] = {}
         self.ordinals: list[int] = []
-        self.next_us = min(now_us + _DAY_US * min(days.values()), _NEVER_US)
+        self.next_us = min(now_us + DAY_US * min(days.values()), _NEVER_US)
         """The earliest time at which another record will be old enough."""
         # Spaces by days to keep: many spaces share few limits.
         self._following: dict[int, list[SpaceName]] = {}
@@ -266,7 +266,7 @@ class _Survey:
     def _stop_before(self, arrived_at_us: int) -> None:
         """Cut the spaces for which the record that arrived at this time is too new."""
         for days in list(self._following):
-            of_age_us = arrived_at_us + days * _DAY_US
+            of_age_us = arrived_at_us + days * DAY_US
             if of_age_us > self._now_us:
                 self.next_us = min(self.next_us, of_age_us)
                 self._stop(days)

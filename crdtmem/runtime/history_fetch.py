@@ -23,6 +23,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.entries import unpack_dot
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError
@@ -37,11 +38,10 @@ from crdtmem.runtime.holes import Hole, read_holes
 
 BYTES_PER_S: Final = 8 << 20
 
-_SECOND_US: Final = 1_000_000
 _POLL_US: Final = 2_000
-_LONGEST_PAUSE_US: Final = 600 * _SECOND_US
-_SKIP_US: Final = 8 * _SECOND_US
-_RETRY_US: Final = 60 * _SECOND_US
+_LONGEST_PAUSE_US: Final = 600 * SECOND_US
+_SKIP_US: Final = 8 * SECOND_US
+_RETRY_US: Final = 60 * SECOND_US
 
 _LEAST_PAGE_BYTES: Final = 4 << 10
 _PAGE_US: Final = 250_000
@@ -57,7 +57,7 @@ class _Source:
 
     session: PeerSession
     due_us: int = 0
-    pause_us: int = _SECOND_US
+    pause_us: int = SECOND_US
     is_exhausted: bool = False
     """Whether its last answer was that it lacks the next batches."""
     begins: Beginning | None = None
@@ -126,7 +126,7 @@ class HistoryFetch:
             if not has_worked:
                 self._tell_news()
             if self._is_due and not has_worked:
-                yield Pause(_SECOND_US)
+                yield Pause(SECOND_US)
         self._is_running = False
 
     def _tell_news(self) -> None:
@@ -251,7 +251,7 @@ class HistoryFetch:
     def _put_off(self, source: _Source) -> None:
         """Ask a source again in a second, or if it lacks the batches, after a growing pause."""
         longer_us = min(2 * source.pause_us, _LONGEST_PAUSE_US) if source.is_exhausted else 0
-        source.pause_us = max(longer_us, _SECOND_US)
+        source.pause_us = max(longer_us, SECOND_US)
         source.due_us = self._executor.elapsed_us() + source.pause_us
 
     def _erasures(self) -> VersionVector:
@@ -295,7 +295,7 @@ class HistoryFetch:
             if executor.steady_us() >= session.patient(due_us, wait_us):
                 break
             yield Pause(pause_us)
-            pause_us = min(pause_us + pause_us // 4, _SECOND_US)
+            pause_us = min(pause_us + pause_us // 4, SECOND_US)
         part = self._take_answer()
         took_us = executor.elapsed_us() - began_us - 2 * (session.round_trip_us or 0)
         if took_us > _PAGE_US:
@@ -337,8 +337,8 @@ class HistoryFetch:
             # A change of the replica id drops all checkpoints, and only covered records may change.
             yield from self._checkpointer.checkpoint_when_free()
         joined, self._joined = self._joined, executor.engine.state.vector.copy()
-        rest_us = 0 if joined == self._joined else min(_REST * busy_us, 10 * _SECOND_US)
-        yield Pause(max(rest_us, size * _SECOND_US // self._bytes_per_s))
+        rest_us = 0 if joined == self._joined else min(_REST * busy_us, 10 * SECOND_US)
+        yield Pause(max(rest_us, size * SECOND_US // self._bytes_per_s))
         return hole
 
 

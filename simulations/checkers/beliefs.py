@@ -24,6 +24,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
+from crdtmem.common.units import DAY_US
 from simulations.clock_records import Contact
 from simulations.node import Machine
 from simulations.world import SECOND, World
@@ -34,7 +35,6 @@ SMALL_STEP_US: Final = 10 * SECOND
 OUTVOTED_US: Final = 300 * SECOND
 """A node dates writes by its wall clock, unless a majority differs from it by more than this."""
 
-_DAY_US: Final = 86_400 * SECOND
 _SURE_US: Final = 12 * SECOND
 """A peer that is heard for so long, and hears the node, has answered a probe."""
 
@@ -123,7 +123,7 @@ class Belief:
         changes = [one.at_us for peer in (self._machine, *peers) for one in peer.clock.settings]
         changes += contacts.starts_us
         changes += [time for one in contacts.all for time in (one.since_us, one.until_us)]
-        delays = 0, _SURE_US, _MEMORY_US + 1, _DAY_US
+        delays = 0, _SURE_US, _MEMORY_US + 1, DAY_US
         moments = {change + delay for change in changes for delay in delays} | {at_us - 1, at_us}
         return sorted(moment for moment in moments if contacts.starts_us[0] <= moment <= at_us)
 
@@ -147,8 +147,8 @@ class Belief:
             is_alone = start_us == starts_us[0] or len(self._world.machines) == 1
             if is_alone and since_us <= start_us <= until_us:
                 found_us = max(found_us, self._worst_us(machine, start_us, start_us))
-        if until_us - _DAY_US >= starts_us[0]:
-            errors_us = machine.clock.errors_us(until_us - _DAY_US + 1, until_us)
+        if until_us - DAY_US >= starts_us[0]:
+            errors_us = machine.clock.errors_us(until_us - DAY_US + 1, until_us)
             found_us = max(found_us, min(self._direction * one for one in errors_us))
         return found_us
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.snapshot import SnapshotHeader
@@ -29,8 +30,6 @@ from simulations.faults.base import (
 from simulations.node import Machine
 from simulations.world import SECOND, World
 
-_DAY_US: Final = 86_400_000_000
-
 
 class Skew(Fault):
     """A clock that is set to a wrong time."""
@@ -41,7 +40,7 @@ class Skew(Fault):
 
     def draw(self, random: Random, shape: Shape) -> dict[str, Any]:
         """Draw the machine and the shift."""
-        by_us = int(1_000 * (30 * _DAY_US // 1_000) ** random.random())
+        by_us = int(1_000 * (30 * DAY_US // 1_000) ** random.random())
         return {"machine": shape.one(random), "by_us": random.choice((-1, 1)) * by_us}
 
     def apply(self, world: World, arguments: Arguments) -> None:

@@ -16,9 +16,6 @@ from simulations.ground_truth import Call, History
 from simulations.node import Machine
 from simulations.world import World
 
-HOUR_US: Final = 3_600 * 1_000_000
-DAY_US: Final = 24 * HOUR_US
-
 _REGIONS: Final = ("eu-west", "us-east", "ap-southeast")
 _PATIENCE_S: Final = 600
 

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from crdtmem.common.units import DAY_US, HOUR_US
 from crdtmem.crdt.batch import KeyPlace, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
@@ -15,7 +16,7 @@ from simulations.errors import SafetyViolation
 from simulations.fact_agents import key_of
 from simulations.node import Machine
 from simulations.workloads.base import operation, write
-from simulations.year.cluster import DAY_US, HOUR_US, AgingCluster
+from simulations.year.cluster import AgingCluster
 from simulations.year.past import Past, require_gone, text, texts_in
 
 _KEYS: Final = 120

@@ -8,6 +8,7 @@ from random import Random
 
 import pytest
 
+from crdtmem.common.units import DAY_US, HOUR_US
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.redaction import is_redacted
 from crdtmem.crdt.version_vector import VersionVector
@@ -21,7 +22,6 @@ from simulations.random_plans import draw_plan
 from simulations.runner import run
 from simulations.workloads.base import operation, write
 from simulations.workloads.bulky import noise
-from simulations.year.cluster import DAY_US, HOUR_US
 from simulations.year.past import require_gone, text, texts_in
 from simulations.year.run import Year
 from tests.history.past_worlds import small_index

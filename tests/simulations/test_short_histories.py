@@ -34,7 +34,7 @@ def _short_days() -> Iterator[None]:
     with (
         mock.patch.object(Policies, "with_history_limit", every_space, create=True),
         mock.patch.object(derived_state, "DEFAULT_POLICY", _SHORT),
-        mock.patch.object(history_expiry, "_DAY_US", 2 * _SECOND_US),
+        mock.patch.object(history_expiry, "DAY_US", 2 * _SECOND_US),
         mock.patch.object(history_expiry, "_REST_US", _SECOND_US // 2),
         mock.patch.object(checkpoints, "_FIRST_LOOK_US", _SECOND_US),
         mock.patch.object(checkpoints, "_LOOK_EVERY_US", _SECOND_US),

@@ -13,14 +13,13 @@ from crdtmem.api.facts.long_messages import BEGINNING, beginning_of, first_part_
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.shared_fact import once_per_fact
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.facts.turns import EXTRACTOR, SPEAKERS, offset_us_in
 from crdtmem.crdt.text.timestamps import as_text
 
 QUOTED_LETTERS: Final = 300
 MOST_QUOTED: Final = 3
 """The most rivals, and the most replaced facts, in the line of a fact."""
-
-_DAY_US: Final = 86_400_000_000
 
 
 class Line(NamedTuple):
@@ -133,10 +132,10 @@ def _part_note(turn: Fact) -> str:
 def _dates(claim: Claim) -> str:
     """Return the day since which a claim holds, in the zone of its user, and its end if any."""
     offset_us = offset_us_in(claim.metadata) if isinstance(claim, Fact) and claim.metadata else 0
-    day = _day_text((began_us(claim) + offset_us) // _DAY_US)
+    day = _day_text((began_us(claim) + offset_us) // DAY_US)
     return "from " * is_ahead(claim) + day + until(claim, offset_us)
 
 
 @lru_cache(1_024)
 def _day_text(day: int) -> str:
-    return as_text(day * _DAY_US)[:10]
+    return as_text(day * DAY_US)[:10]

@@ -26,6 +26,7 @@ from crdtmem.api.holders import members_hint
 from crdtmem.api.policies import find_policy
 from crdtmem.api.undo.scope import Scope
 from crdtmem.api.undo.writes import AuthorWrites
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
@@ -51,8 +52,6 @@ NOTHING_UNDONE: Final = "nothing was undone: "
 
 _SKEW_US: Final = 60_000_000
 """How far the clock of another region may be ahead of this one."""
-
-_DAY_US: Final = 24 * 3_600 * 1_000_000
 
 
 @dataclass(slots=True)
@@ -223,7 +222,7 @@ async def _find_policies(
 
 def _has_expired(memory: InternalBackend, policy: Policy, writes: AuthorWrites) -> bool:
     days = policy.history_days
-    return bool(days and writes.since_us < memory.now_us() - days * _DAY_US)
+    return bool(days and writes.since_us < memory.now_us() - days * DAY_US)
 
 
 def _add_keys_from_feed(

@@ -15,13 +15,13 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.streams.fields import attribute_names, attributes_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 
-_SECOND_US: Final = 1_000_000
 USED: Final = "used"
 """The attribute with the time of the last use, which readers write too."""
 
@@ -37,8 +37,8 @@ def ends_at_us(held: Mapping[str, Any]) -> float:
         return 0
     _, lifetime_s, expiry = held["content"]
     if lifetime_s is not None:
-        return int(held.get("used", 0) + lifetime_s * _SECOND_US)
-    return datetime.fromisoformat(expiry).timestamp() * _SECOND_US if expiry else inf
+        return int(held.get("used", 0) + lifetime_s * SECOND_US)
+    return datetime.fromisoformat(expiry).timestamp() * SECOND_US if expiry else inf
 
 
 def sources_of(held: Mapping[str, Any]) -> list[tuple[str, Context]]:

@@ -15,6 +15,7 @@ import logging
 from collections.abc import Generator
 from typing import Any, Final
 
+from crdtmem.common.units import DAY_US
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -28,7 +29,6 @@ from crdtmem.node.access.old_forms import expires_before
 from crdtmem.replica.transaction import Operation, Options
 
 _DEFAULT_DAYS: Final = 90
-_DAY_US: Final = 24 * 3_600 * 1_000_000
 _POLICY_CHECK_S: Final = 60.0
 """Seconds between two checks of the policy."""
 
@@ -54,7 +54,7 @@ class AuditRetention:
     def kept_us(self) -> int:
         """Return how long records are kept, as the policy says now."""
         days = self._memory.engine.replica.policy(AUDIT_SPACE).history_days
-        return (days or _DEFAULT_DAYS) * _DAY_US
+        return (days or _DEFAULT_DAYS) * DAY_US
 
     async def run(self) -> None:
         """Delete outdated records every hour, and soon after each change of the policy."""

@@ -10,14 +10,13 @@ Time is an argument. A refusal changes nothing.
 
 from __future__ import annotations
 
-from typing import Any, Final
+from typing import Any
 
 from crdtmem.api.wire.framing import encode_body
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.codec import Frozen
 from crdtmem.errors import Overloaded
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
-
-_SECOND_US: Final = 1_000_000
 
 
 class _Bucket:
@@ -28,13 +27,13 @@ class _Bucket:
     def __init__(self, name: str, per_s: int) -> None:
         self._name = name
         self._per_s = per_s
-        self._cost_us = _SECOND_US / per_s
+        self._cost_us = SECOND_US / per_s
         # When the bucket will be empty, if nothing is added.
         self._empty_us = 0.0
 
     def require_room(self, now_us: int) -> None:
         """Raise ``Overloaded`` if the bucket is full."""
-        full_for_us = self._empty_us + self._cost_us - _SECOND_US - now_us
+        full_for_us = self._empty_us + self._cost_us - SECOND_US - now_us
         if full_for_us > 0:
             raise Overloaded(
                 f"this API key is limited to {self._per_s} {self._name} per second",

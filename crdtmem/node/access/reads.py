@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
+from crdtmem.common.units import DAY_US
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.space_names import space_text
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.key_records import MOST_KEYS
 
-_DAY_US: Final = 24 * 3_600 * 1_000_000
 _MOST_SPACES: Final = 100
 
 
@@ -37,7 +37,7 @@ class DailyReads:
 
         If so, the caller has to clear ``Grant.read`` of every grant in use.
         """
-        day = now_us // _DAY_US
+        day = now_us // DAY_US
         if day == self._day:
             return False
         self._day = day

@@ -16,6 +16,7 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
+from crdtmem.common.units import HOUR_US
 from crdtmem.crdt.batch import REMOVED, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.streams.fields import CUTS, EVENT, GROUP
@@ -32,7 +33,6 @@ from crdtmem.replica.tasks import SPACE_LABEL, granted_task, latest_request, lat
 from crdtmem.store import LogRecord
 from crdtmem.store.base import KIND_BATCH
 
-_HOUR_US: Final = 3_600_000_000
 _MOST_BYTES: Final = 256 * 1024
 _MOST_BATCHES: Final = 500
 _PER_READ: Final = 16
@@ -115,7 +115,7 @@ class _ActivityVerbs:
         self, request: VerbRequest, space: SpaceName | None, before: int, until_us: int
     ) -> dict[str, Any]:
         """Return the rows of the log up to the ordinal ``before``, and the recalls of then."""
-        memory, since_us = self._memory, self._memory.now_us() - _HOUR_US
+        memory, since_us = self._memory, self._memory.now_us() - HOUR_US
         shown = shown_spaces(memory, request.grant)
 
         def is_wanted(record: ActivityRecord) -> bool:

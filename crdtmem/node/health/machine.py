@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from crdtmem.common.units import DAY_US
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.secret_files import ring_path, world_access_error
 from crdtmem.runtime.shelf import DiskShelf
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
 _DISK_WARNING_SHARE: Final = 0.8
 _DISK_CRITICAL_SHARE: Final = 0.95
 _LIFETIME_PARTS: Final = 6
-_DAY_US: Final = 86_400_000_000
 _log = logging.getLogger("crdtmem.node")
 
 
@@ -120,7 +120,7 @@ def certificate_findings(lifetime: CertificateLifetime | None, now_us: int) -> I
     left_us = lifetime.end_us - now_us
     if left_us * _LIFETIME_PARTS > lifetime.end_us - lifetime.begin_us:
         return
-    days = abs(left_us) / _DAY_US
+    days = abs(left_us) / DAY_US
     yield Finding(
         "certificate", WARNING if left_us > 0 else CRITICAL,
         f"the certificate for clients ends in {days:.1f} days" if left_us > 0

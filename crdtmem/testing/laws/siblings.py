@@ -13,6 +13,7 @@ from typing import Any, Final
 from hypothesis import strategies as st
 
 from crdtmem.api.settling import BASIS
+from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.codec import freeze
 from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Stamp, dot_text, pack_dot
 from crdtmem.errors import InvalidValue
@@ -20,7 +21,6 @@ from crdtmem.errors import InvalidValue
 START_US: Final = 1_700_000_000_000_000
 """The earliest time of a sibling."""
 
-_SECOND_US: Final = 1_000_000
 _REGIONS: Final = ("eu", "us", "ap", "sa", "af")
 _STAMP_FIELDS: Final = {"author": str, "region": str, "trust": int, "metadata": dict}
 _MOST_CROWDED: Final = 9
@@ -54,7 +54,7 @@ class Sibling:
 
     def stamp_text(self) -> str:
         """Return the stamp for a message, without its empty parts."""
-        parts = [self.region, f"at {(self.time_us - START_US) / _SECOND_US:.6f} s"]
+        parts = [self.region, f"at {(self.time_us - START_US) / SECOND_US:.6f} s"]
         metadata = {name: part for name, part in self.metadata.items() if name != BASIS}
         named = {"author": self.author, "trust": self.trust, "metadata": metadata}
         return ", ".join(parts + [f"{name} {part!r}" for name, part in named.items() if part])
@@ -77,8 +77,8 @@ def dots_text(siblings: Iterable[Sibling]) -> list[str]:
 
 def written_later(source: Sibling, siblings: Sequence[Sibling]) -> Sibling:
     """Return a sibling as a settler with its trust writes it anew, after all ``siblings``."""
-    time_us = max(sibling.time_us for sibling in siblings) + _SECOND_US
-    order = max(sibling.order for sibling in siblings) + _SECOND_US
+    time_us = max(sibling.time_us for sibling in siblings) + SECOND_US
+    order = max(sibling.order for sibling in siblings) + SECOND_US
     return replace(source, time_us=time_us, order=order, author="settler", metadata={})
 
 
@@ -111,7 +111,7 @@ def conflicts(
             # Wide strategies rarely draw one value twice, so some siblings copy an earlier one.
             is_twin = twin is not None and index > 1
             replica += 0 if is_crowded and index and rank % 3 == 2 else 1
-            time_us = START_US + second * _SECOND_US + (0 if is_crowded else index)
+            time_us = START_US + second * SECOND_US + (0 if is_crowded else index)
             sibling = Sibling(
                 value=made[twin].value if is_twin else accepted(value),
                 dot=pack_dot(replica, 10 + 2 * index),

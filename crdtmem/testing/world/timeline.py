@@ -18,10 +18,10 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Final
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.testing.world.event_heap import EPOCH_US
 from crdtmem.testing.world.trace import Record
 
-_SECOND_US: Final = 1_000_000
 _MESSAGES: Final = 2_500
 _POINTS: Final = 2_000
 _LEFT: Final = 150
@@ -102,7 +102,7 @@ def draw_timeline(
     ordered = sorted(regions, key=regions.__getitem__)
     lanes = {lane: number for number, lane in enumerate(ordered)}
     said = [record for record in records if record.kind == "say"]
-    ends_us = records[-1].time_us if records else EPOCH_US + _SECOND_US
+    ends_us = records[-1].time_us if records else EPOCH_US + SECOND_US
     begins_us = min(EPOCH_US, records[0].time_us) if records else EPOCH_US
     sheet = _Sheet(begins_us, ends_us, lanes, _TOP + _WORD * len(said))
     _draw_lanes(sheet, regions)
@@ -137,10 +137,10 @@ def _draw_lanes(sheet: _Sheet, regions: Mapping[str, str]) -> None:
         more = 'font-weight="bold"' if regions[lane] != region else ""
         region = regions[lane]
         sheet.text(4, y + 4, lane, more)
-    length_s = (sheet.ends_us - sheet.begins_us) / _SECOND_US
+    length_s = (sheet.ends_us - sheet.begins_us) / SECOND_US
     step_s = next((s for s in (1, 5, 10, 60, 600, 3_600, 86_400) if length_s / s <= 14), 604_800)
     for number in range(int(length_s // step_s) + 1):
-        x = sheet.x(sheet.begins_us + int(number * step_s * _SECOND_US))
+        x = sheet.x(sheet.begins_us + int(number * step_s * SECOND_US))
         sheet.text(x, sheet.bottom + 14, f"{number * step_s} s", 'text-anchor="middle"')
 
 
@@ -216,7 +216,7 @@ def _draw_marks(sheet: _Sheet, records: Iterable[Record]) -> None:
         if mark is not None and record.lane in sheet.lanes:
             sign, colour = mark
             x, y = sheet.x(record.time_us), sheet.y(record.lane) + 4
-            at_s = (record.time_us - sheet.begins_us) / _SECOND_US
+            at_s = (record.time_us - sheet.begins_us) / SECOND_US
             words = f"{at_s:.2f} s: {record.kind} {record.other}"
             sheet.parts.append(
                 f'<text x="{x}" y="{y}" text-anchor="middle" style="fill:{colour}">{sign}'

@@ -13,7 +13,8 @@ from click.testing import CliRunner
 from crdtmem import ConfigError
 from crdtmem.api.history_text import history_rows, period_text
 from crdtmem.cli import _root
-from crdtmem.history.announcements import DAY_US, Announcement, HistoryRecord
+from crdtmem.common.units import DAY_US
+from crdtmem.history.announcements import Announcement, HistoryRecord
 from crdtmem.history.gaps import SnapshotGap
 from crdtmem.node import gap_record
 from crdtmem.node.gap_record import is_news

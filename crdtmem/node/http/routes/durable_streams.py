@@ -49,6 +49,7 @@ import pydantic_core
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
+from crdtmem.common.units import SECOND_US
 from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.codec import Frozen, thaw
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -87,7 +88,6 @@ _PAGE: Final = 1_000
 _PIECE_BYTES: Final = 256 * 1024
 _QUICKLY_READ_BYTES: Final = 32 * 1024
 _LONGEST_POLL_MS: Final = 60_000
-_SECOND_US: Final = 1_000_000
 _CURSOR_S: Final = 20
 """How long readers get the same cursor, so that a cache can answer them together."""
 
@@ -227,7 +227,7 @@ class _DurableStream:
     async def extend_lifetime(self, held: Mapping[str, Any]) -> None:
         """Note that the stream is read, which restarts its ``Stream-TTL``."""
         lifetime_s = held["content"][1]
-        if lifetime_s and self.memory.now_us() - held["used"] > lifetime_s * _SECOND_US // 10:
+        if lifetime_s and self.memory.now_us() - held["used"] > lifetime_s * SECOND_US // 10:
             # A reader without the right to write, or a full disk, does not prolong it.
             with suppress(CrdtmemError):
                 noted = self.operations([("set", "used", self.memory.now_us())])
@@ -514,7 +514,7 @@ def _data_event(content: bytes) -> Iterator[bytes]:
 def _cursor(given: str) -> str:
     """Return the cursor of this time, or a greater one than the reader has."""
     known = int(given) if _NUMBER.fullmatch(given) else 0
-    return str(max(now_us() // (_CURSOR_S * _SECOND_US), known + 1))
+    return str(max(now_us() // (_CURSOR_S * SECOND_US), known + 1))
 
 
 def _content(held: Mapping[str, Any], events: list[Event]) -> bytes:
