@@ -33,7 +33,7 @@ from typing import Any, Final
 
 from msgpack import Unpacker
 
-from crdtmem.crdt.codec import check, pack, unpack
+from crdtmem.crdt.codec import INT_ONLY, STR_ONLY, check, pack, unpack
 from crdtmem.crdt.columns import (
     Distances,
     as_column,
@@ -70,8 +70,6 @@ REGION_BYTES: Final = 64
 
 _HEADER_LENGTH: Final = 12
 _START_MARK: Final = (0, 0)
-_STR_ONLY: Final = frozenset({str})
-_INT_ONLY: Final = frozenset({int})
 _TIME_LIMIT_US: Final = 1 << 63
 
 SpaceName = tuple[str, ...]
@@ -399,7 +397,7 @@ def _dots(numbers: Any, replicas: tuple[int, ...]) -> tuple[int, ...]:
         check(type(index) is type(sequence) is int and index >= 0 <= sequence, "a list of dots")
         return (replicas[index] << SEQUENCE_BITS | sequence,)
     check(
-        type(numbers) is tuple and set(map(type, numbers)) <= _INT_ONLY and len(numbers) % 2 == 0,
+        type(numbers) is tuple and set(map(type, numbers)) <= INT_ONLY and len(numbers) % 2 == 0,
         "a list of dots",
     )
     check(not numbers or min(numbers) >= 0, "a list of dots")
@@ -427,7 +425,7 @@ def _dots_column(column: Any, count: int, replicas: tuple[int, ...], sequence: i
 
 def decode_metadata(metadata: Any) -> Metadata:
     """Return metadata from the wire, checked; raises ``ValueError``."""
-    check(type(metadata) is dict and set(map(type, metadata)) <= _STR_ONLY, "metadata")
+    check(type(metadata) is dict and set(map(type, metadata)) <= STR_ONLY, "metadata")
     return metadata  # type: ignore[no-any-return]
 
 

@@ -22,7 +22,15 @@ from types import NoneType
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import check, encoded_members, unpack, unpack_element, unpack_without
+from crdtmem.crdt.codec import (
+    INT_ONLY,
+    STR_ONLY,
+    check,
+    encoded_members,
+    unpack,
+    unpack_element,
+    unpack_without,
+)
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_BITS,
@@ -41,8 +49,6 @@ SNAPSHOT_VERSION: Final = 1
 WRONG_SHAPE: Final = (TypeError, ValueError, KeyError, IndexError, OverflowError)
 """The errors of reading a chunk that is MessagePack, but does not have the layout."""
 
-_INT_ONLY: Final = frozenset({int})
-_STR_ONLY: Final = frozenset({str})
 _CHUNK_LENGTH: Final = 11
 _KEYS_AT: Final = 5
 _VALUES_AT: Final = 9
@@ -203,33 +209,33 @@ def _check_stamps(origins: Any, rows: Any) -> None:
     check(type(rows) is tuple and _types(rows) == {tuple}, "the stamps")
     check(set(map(len, rows)) <= {SHORT_ROW, _LONG_ROW}, "a stamp")
     numbers, orders, steps, *rest = zip_longest(*rows)
-    check(_types(numbers + orders + steps) == _INT_ONLY, "a stamp")
+    check(_types(numbers + orders + steps) == INT_ONLY, "a stamp")
     check(0 <= min(numbers) <= max(numbers) < len(origins), "a stamp")
     expiries, metadata = rest or ((), ())
     check(_types(expiries) <= {int, NoneType} and _types(metadata) <= {dict, NoneType}, "a stamp")
-    check(_types(chain.from_iterable(filter(None, metadata))) <= _STR_ONLY, "a stamp")
+    check(_types(chain.from_iterable(filter(None, metadata))) <= STR_ONLY, "a stamp")
 
 
 def _check_entries(columns: Columns, values: Any) -> None:
     sequences, column = columns.sequences, columns.column
     for part in (sequences, values):
         check(type(part) is tuple and len(part) == len(sequences) > 0, "a column")
-    check(_types(sequences) == _INT_ONLY and min(sequences) > 0, "a sequence")
+    check(_types(sequences) == INT_ONLY and min(sequences) > 0, "a sequence")
     check(max(sequences) <= SEQUENCE_MASK, "a sequence")
     numbers: Any = (column,) * len(sequences) if type(column) is int else column
     check(type(numbers) is tuple and len(numbers) == len(sequences), "the stamps")
-    check(_types(numbers) == _INT_ONLY, "the stamps")
+    check(_types(numbers) == INT_ONLY, "the stamps")
     check(0 <= min(numbers) <= max(numbers) < len(columns.rows), "the stamps")
 
 
 def _check_places(shapes: Mapping[int, Shape], columns: Columns) -> None:
     version, space, datatype, _, _, keys, fields, counts, sequences, _ = columns
     check(version == SNAPSHOT_VERSION, "the version")
-    check(type(space) is tuple and _types(space) == _STR_ONLY, "the space")
+    check(type(space) is tuple and _types(space) == STR_ONLY, "the space")
     check(type(datatype) is int and datatype in shapes, "the datatype")
-    check(type(keys) is tuple and _types(keys) == _STR_ONLY and "" not in keys, "a key")
+    check(type(keys) is tuple and _types(keys) == STR_ONLY and "" not in keys, "a key")
     if counts is not None:
-        check(type(counts) is tuple and _types(counts) == _INT_ONLY, "the counts")
+        check(type(counts) is tuple and _types(counts) == INT_ONLY, "the counts")
         check(min(counts) > 0 and sum(counts) == len(sequences), "the counts")
         groups = _groups(columns.dots(), counts)
         check(all(len(set(dots)) == len(dots) for dots in groups), "a dot that comes twice")

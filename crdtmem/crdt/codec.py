@@ -27,6 +27,9 @@ Value = Any
 
 MAX_DEPTH: Final = 32
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+STR_ONLY: Final = frozenset({str})
+INT_ONLY: Final = frozenset({int})
+"""Sets of types, to test a whole column at once: ``set(map(type, column)) <= INT_ONLY``."""
 
 _packer = msgpack.Packer()
 _KEPT_PACKER_BYTES: Final = 1 << 20
@@ -34,7 +37,6 @@ _KEPT_PACKER_BYTES: Final = 1 << 20
 _LEAST_INT: Final = -(1 << 63)
 _INT_END: Final = 1 << 64
 _NAN: Final = float("nan")
-_STR_ONLY: Final = frozenset({str})
 _PLAIN: Final[tuple[tuple[Any, Callable[[Any], Any]], ...]] = (
     # The base class's conversion, since a subclass may define ``str()`` or ``int()`` differently.
     (str, str.__str__),
@@ -257,7 +259,7 @@ def freeze(value: Value, *, depth: int = 0) -> Value:
 
 def _frozen_dict(value: dict[Any, Any], depth: int) -> dict[str, Value]:
     """Return the frozen copy of a dict whose members are at ``depth``."""
-    if not _STR_ONLY.issuperset(map(type, value)):
+    if not STR_ONLY.issuperset(map(type, value)):
         value = {plain(name): item for name, item in value.items()}
         for name in value:
             if type(name) is not str:

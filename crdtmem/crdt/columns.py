@@ -20,7 +20,7 @@ from collections.abc import Sequence
 from operator import ge
 from typing import Any, Final
 
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.codec import STR_ONLY, pack
 
 COLUMN_FROM: Final = 8
 """Shorter columns are plain arrays on the wire, which take less space at that length."""
@@ -32,7 +32,6 @@ _COMPONENTS: Final = "c"
 _SEPARATOR: Final = "\0"
 _PREFIX_LETTERS: Final = 1_024
 _SAMPLED: Final = 12
-_STR_ONLY: Final = frozenset({str})
 _CODES: Final = {array(code).itemsize: code for code in "BHIQ"}
 _BIG_ENDIAN: Final = sys.byteorder == "big"
 
@@ -103,7 +102,7 @@ def unpack_keys(keys: Any) -> Sequence[str]:
         if prefix:
             joined = prefix + joined.replace(_SEPARATOR, _SEPARATOR + prefix)
         return joined.split(_SEPARATOR)
-    if not set(map(type, keys)) <= _STR_ONLY:
+    if not set(map(type, keys)) <= STR_ONLY:
         raise ValueError("a column of keys is malformed")
     return keys
 

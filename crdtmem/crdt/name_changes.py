@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.codec import INT_ONLY, pack
 from crdtmem.crdt.edits import MARKS
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, pack_dot
 
@@ -32,7 +32,6 @@ CHANGES: Final = "$n"
 """The metadata name of an entry's changes by name."""
 
 _PARTS: Final = 4
-_INT_ONLY: Final = frozenset({int})
 
 _Change = tuple[int, int]
 """The write that changed a name last: its physical time and its dot."""
@@ -182,7 +181,7 @@ def _recorded_changes(entry: Entry) -> tuple[Any, ...] | None:
         return None
     _, flat, indexes, vector = recorded
     for part in recorded[1:]:
-        if type(part) is not tuple or not _INT_ONLY.issuperset(map(type, part)):
+        if type(part) is not tuple or not INT_ONLY.issuperset(map(type, part)):
             return None
     size = len(entry[1]) if type(entry[1]) is dict else 0
     fits = len(indexes) in (0, size) and min(indexes, default=0) >= 0

@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.codec import INT_ONLY, pack
 from crdtmem.crdt.entries import (
     EXPIRY,
     SEQUENCE_BITS,
@@ -55,8 +55,6 @@ MOST_LONGER_SPANS: Final = 8
 WHOLE_KEY: Final = pack("expiry")
 """The field for the prolongation of a whole key. No member and no element has it: a text is its own
 field in a set, and packed within a list in a map."""
-
-_INT_ONLY: Final = frozenset({int})
 
 
 class Span(NamedTuple):
@@ -207,7 +205,7 @@ def resting_on(
 def _numbers(metadata: Metadata, name: str = PROLONGS) -> tuple[int, ...]:
     """Return the numbers under a name in some metadata, none if they are malformed."""
     numbers = metadata.get(name)
-    return numbers if type(numbers) is tuple and _INT_ONLY.issuperset(map(type, numbers)) else ()
+    return numbers if type(numbers) is tuple and INT_ONLY.issuperset(map(type, numbers)) else ()
 
 
 def _until(entry: Entry, until_us: int, spans: tuple[Span, ...]) -> Entry:

@@ -28,7 +28,7 @@ from operator import attrgetter, itemgetter
 from typing import Any, Final
 
 from crdtmem.crdt.chunks import SNAPSHOT_VERSION, checked_number, columns_of, decode_chunk
-from crdtmem.crdt.codec import array_header, check, pack, unpack
+from crdtmem.crdt.codec import STR_ONLY, array_header, check, pack, unpack
 from crdtmem.crdt.entries import (
     NO_METADATA,
     SEQUENCE_MASK,
@@ -58,7 +58,6 @@ LATEST_ORDER: Final = "latest order"
 START_HASH_BYTES: Final = 8
 
 _STARTS: Final = "starts"
-_STR_ONLY: Final = frozenset({str})
 _TEXTS: Final = frozenset({str, bytes})
 _SMALL: Final = frozenset({int, float, bool, type(None)})
 _STAMP_BYTES: Final = 24
@@ -205,7 +204,7 @@ def _header(body: Any) -> SnapshotHeader:
         check(type(identity) is bytes and checked_number(replica) > 0, "an operation id")
         check(checked_number(sequence) > 0 and checked_number(count) >= 0, "an operation id")
     check(all(type(reason) is str for _, reason in fenced), "a fence")
-    check(type(extra) is dict and set(map(type, extra)) <= _STR_ONLY, "the extra values")
+    check(type(extra) is dict and set(map(type, extra)) <= STR_ONLY, "the extra values")
     starts = _starts(extra.pop(_STARTS, ()), covered)
     if digest is not None:
         first, second = digest

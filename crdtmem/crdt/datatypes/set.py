@@ -17,10 +17,10 @@ from __future__ import annotations
 
 from abc import abstractmethod
 from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar
 
 from crdtmem.crdt.batch import Segment
-from crdtmem.crdt.codec import freeze
+from crdtmem.crdt.codec import STR_ONLY, freeze
 from crdtmem.crdt.datatypes.base import (
     Call,
     NestedType,
@@ -44,8 +44,6 @@ from crdtmem.crdt.resolvers.order import order_key
 from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
 from crdtmem.crdt.text.spelling import held_form
 from crdtmem.errors import InvalidValue
-
-_TEXT: Final = frozenset({str})
 
 
 def _is_plain(slot: Any) -> bool:
@@ -136,7 +134,7 @@ class _ElementSet(NestedType):
         for part in sliced(place):
             held += [field for field, slot in part if _is_plain(slot) or self.holds(slot, reader)]
             yield
-        if _TEXT.issuperset(map(type, held)):
+        if STR_ONLY.issuperset(map(type, held)):
             return (yield from sorted_in_slices(held))
         elements: list[Any] = []
         for fields in sliced(held):

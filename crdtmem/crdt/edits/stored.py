@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.codec import pack
+from crdtmem.crdt.codec import INT_ONLY, pack
 from crdtmem.crdt.edits.nodes import (
     MOST_REJECTED,
     Long,
@@ -61,7 +61,6 @@ MALFORMED: Final = (TypeError, ValueError, LookupError, AttributeError, InvalidV
 _NAME_CHANGES: Final = "$n"
 """The metadata of ``crdt.name_changes``, which begins with the time of creation too."""
 
-_INT_ONLY: Final = frozenset({int})
 _MOST_NUMBER: Final = 1 << 32
 
 
@@ -87,7 +86,7 @@ def marks_in(metadata: Metadata) -> Metadata:
 
 def are_ints(items: Any) -> bool:
     """Return whether something is a tuple of integers."""
-    return type(items) is tuple and _INT_ONLY.issuperset(map(type, items))
+    return type(items) is tuple and INT_ONLY.issuperset(map(type, items))
 
 
 def implied_marks(stamp: Stamp) -> tuple[Any, ...]:

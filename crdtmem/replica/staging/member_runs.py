@@ -22,7 +22,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
-from crdtmem.crdt.codec import SCALARS, freeze, pack
+from crdtmem.crdt.codec import INT_ONLY, SCALARS, STR_ONLY, freeze, pack
 from crdtmem.crdt.datatypes.base import OWN_DOT
 from crdtmem.crdt.datatypes.codes import COUNTER, LOG, MAP, MULTI_VALUE, REGISTER, SET
 from crdtmem.crdt.edits import has_parts
@@ -48,8 +48,6 @@ _WORTHWHILE: Final = 32
 FEW_EVENTS: Final = 7
 """More events are worth gathering. A batch of Kafka's producer has 15 of 1 KiB by default."""
 
-_TEXT: Final = frozenset({str})
-_INTEGERS: Final = frozenset({int})
 _LOWEST: Final = -(1 << 63)
 _HIGHEST: Final = (1 << 63) - 1
 _SIMPLE: Final = frozenset({bool, type(None), bytes})
@@ -110,9 +108,9 @@ def _are_storable(values: Collection[Any], *, whole: bool = False) -> bool:
     With ``whole``, none may have parts that merge.
     """
     kinds = set(map(type, values))
-    if kinds == _INTEGERS:
+    if kinds == INT_ONLY:
         return bool(min(values) >= _LOWEST and max(values) <= _HIGHEST)
-    if kinds == _TEXT:
+    if kinds == STR_ONLY:
         return (text := "".join(values)).isascii() and not (whole and has_parts(text))
     return all(map(_is_storable, values)) and not (whole and any(map(has_parts, values)))
 
@@ -241,7 +239,7 @@ def _fields_of_update(step: Operation) -> Iterator[_Write] | None:
     is_map = step.datatype == MAP and type(members) is dict
     if not members or not (is_map or (step.datatype == SET and type(members) in (list, tuple))):
         return None
-    if not _TEXT.issuperset(map(type, members)) or not "".join(members).isascii():
+    if not STR_ONLY.issuperset(map(type, members)) or not "".join(members).isascii():
         return None
     if not is_map:
         # An element that is given twice is added once.
