@@ -61,8 +61,6 @@ RING_BYTES: Final = 16_384
 _ENTRY: Final = Struct(">QQQB")
 _RECORD: Final = Struct(">QQQBH")
 _MEMBER: Final = Struct(">Q")
-RECORD_OVERHEAD: Final = _RECORD.size
-_HEADER_ITEMS: Final = 5
 
 RecordWithState = tuple[Record, State]
 

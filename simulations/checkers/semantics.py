@@ -52,7 +52,6 @@ _NAMES: Final = {DATATYPES[name].code: name for name in DATATYPES}
 _CHECKED: Final = _REGISTERS | _REMOVAL_WINS | {"set", "flag", "log"}
 
 _ADDS: Final = frozenset({"set", "add", "update", "enable", "append", "extend"})
-_TAKES: Final = frozenset({"remove", "disable"})
 _CLEARS: Final = frozenset({"clear", "delete"})
 
 

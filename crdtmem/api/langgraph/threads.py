@@ -70,7 +70,6 @@ KEYS_AT_ONCE: Final = 2_000
 PAGE: Final = 1_000
 _INLINE_BYTES: Final = 128 * 1024
 _TRANSACTION_BYTES: Final = 2 * 1024 * 1024
-_AT_ONCE: Final = 16
 
 NO_HISTORY: Final = b"history\n"
 """An empty history. Pairs of a task and its write follow it; the task of a seed is ``None``."""
