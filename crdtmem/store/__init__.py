@@ -16,7 +16,6 @@ import re
 from collections.abc import Callable, Mapping
 from pathlib import Path
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.common.addresses import NOT_SHOWN, check_store_path, mistake_in
 from crdtmem.common.store_urls import is_postgres
@@ -33,42 +32,20 @@ from crdtmem.store.base import (
 )
 from crdtmem.system import require_posix
 
-if TYPE_CHECKING:
-    from crdtmem.store.memory import MemoryStore, open_memory_store
-    from crdtmem.store.memory_disk import FaultPlan, MemoryDisk
-
 __all__ = [
     "ENGINES",
     "BootReport",
     "Checkpoint",
     "CheckpointWriter",
-    "FaultPlan",
     "LogRecord",
-    "MemoryDisk",
-    "MemoryStore",
     "Progress",
     "Store",
     "VerifyReport",
     "content_digest",
     "file_of",
-    "open_memory_store",
     "open_store",
     "shown_store",
 ]
-
-_HOMES: Final = {
-    "FaultPlan": "crdtmem.store.memory_disk",
-    "MemoryDisk": "crdtmem.store.memory_disk",
-    "MemoryStore": "crdtmem.store.memory",
-    "open_memory_store": "crdtmem.store.memory",
-}
-
-
-def __getattr__(name: str) -> Any:
-    home = _HOMES.get(name)
-    if home is None:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(importlib.import_module(home), name)
 
 
 Engine = Callable[[str, str, bool], Store]

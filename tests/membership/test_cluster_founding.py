@@ -17,7 +17,8 @@ from crdtmem.replica.effects import Persist
 from crdtmem.replica.group_commit import Flight
 from crdtmem.replication.messages import Hello
 from crdtmem.runtime.recovery import open_engine
-from crdtmem.store import MemoryDisk, open_store
+from crdtmem.store import open_store
+from crdtmem.store.memory_disk import MemoryDisk
 from crdtmem.store.restore import restore
 from simulations.environment import WorldConfig
 from simulations.plan import Injection, Place, Plan

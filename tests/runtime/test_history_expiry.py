@@ -17,7 +17,7 @@ from crdtmem.errors import Closed
 from crdtmem.recall import index_scrubber, indexer
 from crdtmem.runtime import checkpoints
 from crdtmem.runtime.executor import Done
-from crdtmem.store import MemoryDisk
+from crdtmem.store.memory_disk import MemoryDisk
 from tests.history.past_worlds import small_index
 from tests.support.memories import crash, file_contents, fresh_url, opened, store_of
 from tests.support.waiting import eventually

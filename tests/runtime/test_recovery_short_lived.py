@@ -6,7 +6,8 @@ from contextlib import closing
 
 from crdtmem.membership.node_info import NodeInfo
 from crdtmem.runtime.recovery import open_engine
-from crdtmem.store import MemoryDisk, open_memory_store
+from crdtmem.store.memory import open_memory_store
+from crdtmem.store.memory_disk import MemoryDisk
 from gossip.regions.topology import Standing, gateways
 
 

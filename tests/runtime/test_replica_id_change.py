@@ -22,7 +22,9 @@ from crdtmem.runtime.executor import Procedure
 from crdtmem.runtime.recovery import open_engine
 from crdtmem.runtime.replica_id_change import RETIRED, Retirement, add_lost, read_lost
 from crdtmem.runtime.rescue_writes import chains_to_rescue, write_again
-from crdtmem.store import MemoryDisk, MemoryStore, Store, open_memory_store
+from crdtmem.store import Store
+from crdtmem.store.memory import MemoryStore, open_memory_store
+from crdtmem.store.memory_disk import MemoryDisk
 from simulations.faults import clean_links
 from simulations.node import Machine
 from simulations.operators import cut_log

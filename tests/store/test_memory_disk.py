@@ -5,7 +5,9 @@ from __future__ import annotations
 import pytest
 
 from crdtmem.errors import Closed, StoreCorrupt, StoreFailed, StoreFull, StoreLocked
-from crdtmem.store import FaultPlan, LogRecord, MemoryDisk, MemoryStore, open_memory_store
+from crdtmem.store import LogRecord
+from crdtmem.store.memory import MemoryStore, open_memory_store
+from crdtmem.store.memory_disk import FaultPlan, MemoryDisk
 
 R = 3
 

@@ -36,7 +36,9 @@ from crdtmem.replica.transaction import Committed, Operation, Transaction
 from crdtmem.replication.session import DEFAULT_SYNC, SyncConfig
 from crdtmem.runtime.find_copies import CopySearch
 from crdtmem.runtime.recovery import open_engine
-from crdtmem.store import LogRecord, MemoryDisk, MemoryStore, open_memory_store
+from crdtmem.store import LogRecord
+from crdtmem.store.memory import MemoryStore, open_memory_store
+from crdtmem.store.memory_disk import MemoryDisk
 
 SPACE = ("notes",)
 START_US = 1_700_000_000_000_000

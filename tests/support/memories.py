@@ -10,7 +10,8 @@ from typing import Any
 
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.memory.memory import Memory
-from crdtmem.store import FaultPlan, MemoryStore
+from crdtmem.store.memory import MemoryStore
+from crdtmem.store.memory_disk import FaultPlan
 from tests.support.waiting import Scenario, eventually
 
 REGISTER = DATATYPES["register"].code
