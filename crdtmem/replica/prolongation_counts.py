@@ -12,10 +12,10 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from crdtmem.crdt.batch import Segment, SpaceName
-from crdtmem.crdt.digest import SpaceDigests
 from crdtmem.crdt.entries import Siblings
 from crdtmem.crdt.prolonging import PROLONGS, WHOLE_KEY, is_prolongation
-from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table import Table
+from crdtmem.replica.space_counts import SpaceCounts
 
 
 def prolongations_in(slot: Any) -> int:
@@ -40,15 +40,8 @@ class _Counts:
                 held[key] = count
 
 
-class ProlongationCounts:
+class ProlongationCounts(SpaceCounts[_Counts]):
     """The numbers of prolongations in the published state, by space and key."""
-
-    def __init__(self, state: State) -> None:
-        self._state = state
-        # A state whose content is replaced gets other digests.
-        self._digests: SpaceDigests | None = None
-        self.spaces: dict[SpaceName, _Counts] = {}
-        """The spaces that were searched."""
 
     def of_space(self, space: SpaceName) -> int:
         """Return how many prolongations a space holds."""
@@ -60,10 +53,7 @@ class ProlongationCounts:
 
     def _counts(self, space: SpaceName) -> _Counts:
         state = self._state
-        if self._digests is not state.digests:
-            self._digests = state.digests
-            self.forget()
-        if (counts := self.spaces.get(space)) is None:
+        if (counts := self._kept(space)) is None:
             counts = _Counts()
             if state.prolonged and space in state.in_space:
                 self.spaces[space] = counts
@@ -82,7 +72,3 @@ class ProlongationCounts:
             keys = [key for key in keys if key in held] if held else ()
         if keys:
             counts.recount(self._state.table(segment.space, segment.datatype), keys)
-
-    def forget(self) -> None:
-        """Drop all counts, after the tables were replaced."""
-        self.spaces.clear()

@@ -12,12 +12,12 @@ from dataclasses import dataclass, field
 
 from crdtmem.crdt.batch import Segment, SpaceName
 from crdtmem.crdt.datatypes.codes import SET
-from crdtmem.crdt.digest import SpaceDigests
 from crdtmem.crdt.entries import Slot, as_siblings
 from crdtmem.crdt.facts.turns import is_trace_key
-from crdtmem.crdt.table import State, Table
+from crdtmem.crdt.table import Table
 from crdtmem.replica.facts.users import keys_in
 from crdtmem.replica.prolongation_counts import prolongations_in
+from crdtmem.replica.space_counts import SpaceCounts
 
 
 def entries_in(slots: Iterable[Slot | None]) -> int:
@@ -41,22 +41,12 @@ class _Counts:
                 self.entries += self.by_key[key]
 
 
-class TraceCounts:
+class TraceCounts(SpaceCounts[_Counts]):
     """The numbers of the traces' keys and entries in the published state, by space."""
-
-    def __init__(self, state: State) -> None:
-        self._state = state
-        # A state whose content is replaced gets other digests.
-        self._digests: SpaceDigests | None = None
-        self.spaces: dict[SpaceName, _Counts] = {}
-        """The spaces that were searched."""
 
     def of_space(self, space: SpaceName) -> tuple[int, int]:
         """Return how many keys and entries of a space are traces."""
-        if self._digests is not self._state.digests:
-            self._digests = self._state.digests
-            self.forget()
-        if (counts := self.spaces.get(space)) is None:
+        if (counts := self._kept(space)) is None:
             if (table := self._state.find(space, SET)) is None:
                 return 0, 0
             counts = self.spaces[space] = _Counts()
@@ -67,7 +57,3 @@ class TraceCounts:
         """Note a segment that was published."""
         if segment.datatype == SET and (counts := self.spaces.get(segment.space)) is not None:
             counts.recount(self._state.table(segment.space, SET), segment.distinct_keys)
-
-    def forget(self) -> None:
-        """Drop all counts, after the tables were replaced."""
-        self.spaces.clear()
