@@ -627,10 +627,7 @@ class ImportPlanner:
         """
         events = [await self._with_source(event, events) for event in events]
         now_us = self._memory.now_us()
-        keys = []
-        for event in events:
-            with locating_errors(event):
-                keys.append(digest(self._place_of(event), identity_of(event)))
+        keys = [*map(self._digest_of, events)]
         held = await self._imported_digests(keys)
         group: list[EventWrite] = []
         for number, (event, key) in enumerate(zip(events, keys, strict=True), 1):
@@ -793,15 +790,16 @@ class ImportPlanner:
             self._sources[event.source] = await self._source_of(event.source, sample)
         return replace(event, source=self._sources[event.source])
 
+    def _digest_of(self, event: ImportEvent) -> str:
+        with locating_errors(event):
+            return digest(self._place_of(event), identity_of(event))
+
     async def _source_of(self, source: str, sample: list[ImportEvent]) -> str:
         """Return the first of ``NAME``, ``NAME-2``, … that holds no other conversation."""
         for number in range(1, _SOURCES):
             name = source if number == 1 else f"{source}-{number}"
             named = [replace(event, source=name) for event in sample]
-            keys = []
-            for event in named:
-                with locating_errors(event):
-                    keys.append(digest(self._place_of(event), identity_of(event)))
+            keys = [*map(self._digest_of, named)]
             held = await self._imported_digests(keys)
             found = set()
             for event, key in zip(named, keys, strict=True):
