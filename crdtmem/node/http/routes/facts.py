@@ -97,6 +97,11 @@ async def joined_facts(
     return facts
 
 
+async def _changed_facts(exchange: HttpExchange) -> Facts:
+    """Return the ``joined_facts`` of the query's scopes, with the request's options of a write."""
+    return await joined_facts(exchange, exchange.query(), exchange.write_options())
+
+
 async def moment_of(exchange: HttpExchange, asked: Any, text: str | None) -> Context | None:
     """Return the context of ``as_of`` at the shards of the user that a query or body names."""
     with concerning((await facts_of(exchange, asked)._found())._spaces if text else ()):
@@ -274,10 +279,8 @@ async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> w
 
 async def _add(exchange: HttpExchange) -> web.StreamResponse:
     """Add a claim, or set the only object of a subject and predicate."""
-    query: ScopesQuery = exchange.query()
     body: AddFact = await exchange.body()
-    options = exchange.write_options()
-    facts, said = await joined_facts(exchange, query, options), body.said(exchange.plain)
+    facts, said = await _changed_facts(exchange), body.said(exchange.plain)
     if not body.only:
         added = await facts.add(key=body.key, nearest=body.nearest, **said)
         return await _outcome_response(exchange, added)
@@ -299,12 +302,10 @@ _POSITIONAL: Final = ("subject", "predicate", "object")
 
 async def _update(exchange: HttpExchange) -> web.StreamResponse:
     """Change fields of a fact."""
-    query: ScopesQuery = exchange.query()
     body: UpdateFact = await exchange.body()
-    options, identity = exchange.write_options(), exchange.key
     expect = None if body.expect is None else Observed.parse(body.expect)
-    facts = await joined_facts(exchange, query, options)
-    work = facts.update(identity, expect=expect, **body.said(exchange.plain))
+    facts = await _changed_facts(exchange)
+    work = facts.update(exchange.key, expect=expect, **body.said(exchange.plain))
     return await _outcome_response(exchange, await work)
 
 
@@ -372,22 +373,20 @@ async def _repeat_delete_all(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
     """Settle the conflict of a fact."""
-    query: ScopesQuery = exchange.query()
     body: ResolveFact = await exchange.body()
-    options, identity = exchange.write_options(), exchange.key
     observed = None if body.observed is None else Observed.parse(body.observed)
-    facts = await joined_facts(exchange, query, options)
-    work = facts.resolve(identity, dot=body.dot, expect=observed, **body.said(exchange.plain))
+    facts = await _changed_facts(exchange)
+    work = facts.resolve(exchange.key, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(exchange, await work)
 
 
 async def _relate(exchange: HttpExchange) -> web.StreamResponse:
     """Store a verdict on the fact in the path and another one."""
-    query: ScopesQuery = exchange.query()
     body: RelateFacts = await exchange.body()
-    options, identity = exchange.write_options(), exchange.key
-    facts = await joined_facts(exchange, query, options)
-    work = facts.relate(identity, body.relation, body.other, judge=body.judge, version=body.version)
+    facts = await _changed_facts(exchange)
+    work = facts.relate(
+        exchange.key, body.relation, body.other, judge=body.judge, version=body.version
+    )
     return await _outcome_response(exchange, await work)
 
 
