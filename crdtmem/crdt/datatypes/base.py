@@ -51,7 +51,7 @@ from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
 from crdtmem.crdt.schemas.declared import Schemas
-from crdtmem.errors import InvalidValue, UnknownName
+from crdtmem.errors import Forbidden, InvalidValue, UnknownName
 
 DISPLACED: Final = "displaced value at "
 """In ``also`` of a reading, this precedes the path of a value that lost its name to another."""
@@ -623,3 +623,15 @@ def element_field(element: Any) -> Field:
 def field_element(field: Field) -> Any:
     """Return the element of a field: the inverse of ``element_field``."""
     return thaw(unpack(field)) if type(field) is bytes else field
+
+
+def require_trust_for(key: str, trust: int, affected: Iterable[Entry]) -> None:
+    """Raise ``Forbidden`` if a write of some trust would change or hide more trusted entries."""
+    needed = max([entry[2].trust for entry in affected], default=trust)
+    if needed > trust:
+        raise Forbidden(
+            f"{key!r:.80} holds data of trust {needed}, which a write of trust {trust} "
+            "may not change or hide",
+            hint=f"write with a trust of at least {needed}, or under another name",
+            trust=needed,
+        )

@@ -20,7 +20,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 
 from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.datatypes.base import DataType, MapView
+from crdtmem.crdt.datatypes.base import DataType, MapView, require_trust_for
 from crdtmem.crdt.datatypes.member import (
     MemberView,
     Path,
@@ -35,7 +35,7 @@ from crdtmem.crdt.edits import ABSENT, is_same
 from crdtmem.crdt.entries import Entry, Field, as_slot
 from crdtmem.crdt.resolvers import EDITS
 from crdtmem.crdt.text.spelling import held_form
-from crdtmem.errors import Forbidden, InvalidValue, LimitExceeded
+from crdtmem.errors import InvalidValue, LimitExceeded
 
 _REGISTER: Final = RegisterType()
 _PLAIN: Final = RegisterType.code
@@ -361,19 +361,8 @@ class Forms:
         if not view.trust_ordered:
             return
         fields = [field for field, _ in held.fields()] if kind.nested else [None]
-        trusts = [
-            stamp.trust
-            for field in fields
-            for _, value, stamp in kind.noticed(held.live(field), None)
-            if value != {}
-        ]
-        if (needed := max(trusts, default=view.trust)) > view.trust:
-            raise Forbidden(
-                f"{held.key!r:.80} holds data of trust {needed}, which a write of trust "
-                f"{view.trust} may not change or hide",
-                hint=f"write with a trust of at least {needed}, or under another name",
-                trust=needed,
-            )
+        noticed = [entry for field in fields for entry in kind.noticed(held.live(field), None)]
+        require_trust_for(held.key, view.trust, [entry for entry in noticed if entry[1] != {}])
 
     def _split(
         self, held: MemberView, whole: dict[str, Any], steps: Path, names: Collection[str]

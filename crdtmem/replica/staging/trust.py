@@ -17,7 +17,7 @@ from typing import Any, Final
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack
 from crdtmem.crdt.datatypes import DATATYPES, DATATYPES_BY_CODE
-from crdtmem.crdt.datatypes.base import ChangeView, element_field
+from crdtmem.crdt.datatypes.base import ChangeView, element_field, require_trust_for
 from crdtmem.crdt.datatypes.bounded import totals_of_bound
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.datatypes.document import visible
@@ -29,7 +29,6 @@ from crdtmem.crdt.streams.event import UNDO, UNDONE
 from crdtmem.crdt.streams.fields import ATTRIBUTE, EVENT, GROUP, PROGRESS, STREAM
 from crdtmem.crdt.streams.topic import GONE
 from crdtmem.crdt.table import Overlay
-from crdtmem.errors import Forbidden
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 _Arguments = tuple[Any, ...]
@@ -52,25 +51,14 @@ def require_trust(
     if not view.restores and UNDOES not in transaction.metadata:
         affected += _record_of_file(overlay, operation.space, operation.key)
         affected += view.slot(EVENT) if _takes_event_back(operation) else ()
-    _require(view.key, view.trust, affected)
+    require_trust_for(view.key, view.trust, affected)
 
 
 def require_trust_of_run(overlay: Overlay, transaction: Transaction, run: PutRun) -> None:
     """Do the same for a run of plain writes."""
     if UNDOES not in transaction.metadata and "//" in " ".join(run.keys):
         for key in [key for key in run.keys if "//" in key]:
-            _require(key, transaction.trust, _record_of_file(overlay, run.space, key))
-
-
-def _require(key: str, trust: int, affected: Iterable[Entry]) -> None:
-    needed = max([entry[2].trust for entry in affected], default=trust)
-    if needed > trust:
-        raise Forbidden(
-            f"{key!r:.80} holds data of trust {needed}, which a write of trust {trust} "
-            "may not change or hide",
-            hint=f"write with a trust of at least {needed}, or under another name",
-            trust=needed,
-        )
+            require_trust_for(key, transaction.trust, _record_of_file(overlay, run.space, key))
 
 
 def _affected(view: ChangeView, datatype: str, name: str, given: _Arguments) -> Iterable[Entry]:
