@@ -42,9 +42,8 @@ from crdtmem.crdt.datatypes.yjs_displaced import (
     deleting_update,
     superseded_by,
 )
-from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse, without_deletions
+from crdtmem.crdt.datatypes.yjs_format import CLIENT_ID_BITS, Unreadable, parse, without_deletions
 from crdtmem.crdt.datatypes.yjs_updates import (
-    CLIENT_ID_BITS,
     absorb,
     client_id,
     clients_of,

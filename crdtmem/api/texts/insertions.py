@@ -15,18 +15,18 @@ from typing import Final
 from crdtmem.api.texts.words import lines_of
 from crdtmem.crdt.codec import varint
 from crdtmem.crdt.datatypes.yjs_format import (
+    CLIENT_ID_BITS,
     HAS_LEFT,
     HAS_RIGHT,
     TEXT,
     UpdateReader,
+    client_id_in,
     encode_id,
     id_count,
     sized,
 )
 
-_CLIENT_ID_BITS: Final = 53
-
-PLACEHOLDER: Final = (1 << _CLIENT_ID_BITS) - 1
+PLACEHOLDER: Final = (1 << CLIENT_ID_BITS) - 1
 """The client id of an update whose insertions have no ids yet."""
 
 _MOST_LINES: Final = 100
@@ -78,7 +78,7 @@ def _derive_client_id(insertion: bytes, taken: Container[int]) -> int:
     while True:
         named = hashlib.blake2b(insertion, digest_size=8, person=b"crdtmem-insert")
         named.update(varint(attempt))
-        client = int.from_bytes(named.digest(), "big") >> (64 - _CLIENT_ID_BITS)
+        client = client_id_in(named.digest())
         if client and client not in taken:
             return client
         attempt += 1

@@ -17,10 +17,9 @@ import pycrdt
 
 from crdtmem.api.texts.insertions import PLACEHOLDER, assign_client_ids
 from crdtmem.api.texts.words import Edit, edits
+from crdtmem.crdt.datatypes.yjs_format import client_id_in
 from crdtmem.crdt.datatypes.yjs_updates import clients_of, materialise
 from crdtmem.crdt.file_keys import TEXT_ROOT
-
-_CLIENT_ID_BITS: Final = 53
 
 _BLANK: Final = re.compile(r"\s")
 
@@ -66,7 +65,7 @@ def _creator_id(text: str) -> int:
     """Return the client id that creates a text, so that equal texts give equal updates."""
     named = hashlib.blake2b(_EMPTY_DOCUMENT, digest_size=8, person=b"crdtmem-files")
     named.update(repr([(0, 0, text)]).encode())
-    return int.from_bytes(named.digest(), "big") >> (64 - _CLIENT_ID_BITS) or 1
+    return client_id_in(named.digest()) or 1
 
 
 def _widen_edits(old: str, changes: Iterable[Edit]) -> list[Edit]:

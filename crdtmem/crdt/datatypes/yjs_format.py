@@ -20,6 +20,9 @@ ItemId = tuple[int, int]
 Parent = bytes | ItemId
 """The name of a root, or the id of a nested map, array or text."""
 
+CLIENT_ID_BITS: Final = 53
+"""The size of Yjs client ids: integers that a double holds exactly."""
+
 HAS_LEFT: Final = 0x80
 HAS_RIGHT: Final = 0x40
 _HAS_NAME: Final = 0x20
@@ -258,6 +261,11 @@ def without_deletions(update: bytes, spared: Deletions) -> bytes:
     list(reader.items())
     tail = reader.take()
     return update[: -len(tail)] + UpdateReader(tail).deletions().without(spared).encode()
+
+
+def client_id_in(digest: bytes) -> int:
+    """Return the first bits of a hash of 8 bytes, as many as a client id has; they may be 0."""
+    return int.from_bytes(digest, "big") >> (64 - CLIENT_ID_BITS)
 
 
 def id_count(text: str) -> int:

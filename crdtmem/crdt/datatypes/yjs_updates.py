@@ -31,12 +31,9 @@ from crdtmem.crdt.datatypes.yjs_displaced import (
     with_aliases,
     without_aliases,
 )
-from crdtmem.crdt.datatypes.yjs_format import Unreadable, parse
+from crdtmem.crdt.datatypes.yjs_format import Unreadable, client_id_in, parse
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.errors import InvalidValue
-
-CLIENT_ID_BITS: Final = 53
-"""The size of Yjs client ids: integers that a double holds exactly."""
 
 MERGE_GROUP: Final = 16
 """The number of updates that one call of the library merges."""
@@ -61,7 +58,7 @@ def client_id(replica: int, document: Iterable[str], session: int) -> int:
     for part in (f"{replica:016x}", f"{session:016x}", *document):
         encoded = part.encode()
         named.update(len(encoded).to_bytes(4, "big") + encoded)
-    number = int.from_bytes(named.digest(), "big") >> (64 - CLIENT_ID_BITS)
+    number = client_id_in(named.digest())
     return number or 1
 
 
