@@ -28,11 +28,12 @@ from crdtmem.coordination.stranded import (
     rights_transaction,
     unspent,
 )
+from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import Entry
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.table import State
 from crdtmem.errors import CrdtmemError, NotCovered
-from crdtmem.membership.members import REGISTER, Epoch, canonical, replica_text, system_entries
+from crdtmem.membership.members import REGISTER, Epoch, replica_text, system_entries
 from crdtmem.replica.effects import Effect, Reply
 from crdtmem.replica.transaction import Operation, Transaction
 from crdtmem.replica.wait_queue import overloaded
@@ -236,7 +237,7 @@ class Reclaimer:
         return [
             replica
             for replica, claim in claims.items()
-            if replica in members and (own is None or canonical(claim) < canonical(own))
+            if replica in members and (own is None or canonical_order(claim) < canonical_order(own))
         ]
 
     def _lock_timeout(self, claims: dict[int, Entry]) -> NotCovered:

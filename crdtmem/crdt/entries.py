@@ -15,7 +15,7 @@ per dot is the decomposition of Enes et al., "Efficient Synchronization of State
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 SHARD_BITS: Final = 12
@@ -143,16 +143,27 @@ def dot_text(dot: int) -> str:
     return f"{dot >> SEQUENCE_BITS:016x}:{dot & SEQUENCE_MASK}"
 
 
+def split_dot(text: str) -> tuple[int, int]:
+    """Return the replica and the sequence in the text of a dot; raises ``ValueError``."""
+    replica, _, sequence = text.partition(":")
+    return int(replica, 16), int(sequence)
+
+
+def dots_of_pairs(numbers: Sequence[int]) -> frozenset[int]:
+    """Return the dots of checked numbers, in which replicas and sequences alternate."""
+    pairs = zip(numbers[::2], numbers[1::2], strict=True)
+    return frozenset(replica << SEQUENCE_BITS | sequence for replica, sequence in pairs)
+
+
 def parse_dot(text: object) -> int | None:
     """Return the dot that a text names, or ``None`` for any other text or type."""
     if type(text) is not str:
         return None
-    replica, _, sequence = text.partition(":")
     try:
-        dot = Dot(int(replica, 16), int(sequence))
+        replica, sequence = split_dot(text)
     except ValueError:
         return None
-    return pack_dot(*dot) if 0 < dot.replica < 1 << 64 and 0 < dot.sequence < 1 << 64 else None
+    return pack_dot(replica, sequence) if 0 < replica < 1 << 64 and 0 < sequence < 1 << 64 else None
 
 
 class Stamp:

@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
 
 import msgpack
 
-from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, shard_of_replica
+from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, dots_of_pairs, shard_of_replica
 from crdtmem.crdt.fold_index import FIRST_CUTS, KNOWN_FOLDS, marks_in
 from crdtmem.crdt.slices import finish, sliced
 from crdtmem.crdt.text import base64url
@@ -522,8 +522,7 @@ def dots_of_token(token: str) -> frozenset[int]:
     numbers: list[Any] = body if isinstance(body, list) else [None]
     if len(numbers) % 2 or not all(type(n) is int and 0 <= n < 1 << 64 for n in numbers):
         raise InvalidToken("an Observed token with the wrong shape", hint="pass it unchanged")
-    pairs = zip(numbers[::2], numbers[1::2], strict=True)
-    return frozenset(replica << SEQUENCE_BITS | sequence for replica, sequence in pairs)
+    return dots_of_pairs(numbers)
 
 
 type AnyContext = Context | str

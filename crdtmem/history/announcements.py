@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import as_siblings
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.history.gaps import GAPS_PREFIX, SnapshotGap, read_gaps
 from crdtmem.membership.lost_events import HISTORY_PREFIX
-from crdtmem.membership.members import REGISTER, canonical, records_of, replica_text
+from crdtmem.membership.members import REGISTER, records_of, replica_text
 from crdtmem.replica.transaction import Operation
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ def keys_of(replica: int) -> tuple[str, str]:
 def _latest(engine: Engine, key: str) -> Any:
     table = engine.state.find(SYSTEM_SPACE, REGISTER)
     slot = None if table is None else table.slots.get(key)
-    return None if slot is None else max(as_siblings(slot), key=canonical)[1]
+    return None if slot is None else max(as_siblings(slot), key=canonical_order)[1]
 
 
 def new_question(engine: Engine, *, of_short_lived: bool) -> tuple[str, Operation]:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
 from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.entries import split_dot
 from crdtmem.crdt.space_names import space_text
 from crdtmem.integrations.bridge.postgres.server import json_of, name_of
 from crdtmem.integrations.bridge.target import KeyReading, TargetPart, TypedKey
@@ -219,11 +220,6 @@ def _key_of(place: TypedKey) -> tuple[TargetTable, Key]:
     return VALUES, (*names, datatype)
 
 
-def _numbers_of(dot: str) -> tuple[int, int]:
-    replica, _, sequence = dot.partition(":")
-    return int(replica, 16), int(sequence)
-
-
 def digest_name(place: TypedKey) -> str:
     """Return the name that identifies a key or stream in an ``ItemDigest``.
 
@@ -247,7 +243,7 @@ def digest_name_and_dot(table: TargetTable, key: Key) -> tuple[str, str]:
 def key_of_digest(name: str, dot: str) -> tuple[str, Key]:
     """Return the table name and primary key of a digest; the inverse of ``digest_name_and_dot``."""
     table, _, key = name.partition(" ")
-    return table, (*json.loads(key), *(_numbers_of(dot) if dot else ()))
+    return table, (*json.loads(key), *(split_dot(dot) if dot else ()))
 
 
 def rows_of(part: TargetPart, vectors: Mapping[TypedKey, str]) -> dict[str, list[TargetRow]]:
@@ -255,7 +251,7 @@ def rows_of(part: TargetPart, vectors: Mapping[TypedKey, str]) -> dict[str, list
     found: dict[str, dict[Key, TargetRow]] = {}
     for place, dot, fields in _fields_of(part, vectors):
         table, key = _key_of(place)
-        key += _numbers_of(dot) if dot else ()
+        key += split_dot(dot) if dot else ()
         named = {one.name: value for one, value in zip(table.keys, key, strict=True)}
         text = None if fields is None else json_of(fields | named)
         found.setdefault(table.name, {})[key] = TargetRow(place, dot, key, text)

@@ -20,6 +20,7 @@ from collections.abc import AsyncIterator, Collection, Iterator
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
+from crdtmem.crdt.entries import split_dot
 from crdtmem.integrations.bridge.comparing import ItemDigest
 from crdtmem.integrations.bridge.redis.client import (
     STREAM_INFO,
@@ -99,7 +100,7 @@ class TargetStream:
 
     def was_already_added(self, event: Event, copies: Collection[str] = ()) -> bool:
         """Return whether an event or a copy was added to the stream, even if it is gone by now."""
-        dots = map(_split_dot, (event.dot, *copies))
+        dots = map(split_dot, (event.dot, *copies))
         return any(sequence <= self.marks.get(replica, 0) for replica, sequence in dots)
 
     def add(self, event: Event) -> Command:
@@ -336,7 +337,7 @@ class _EntryIdIndex:
     def ids_absent_from(self, part: StreamPart) -> Iterator[str]:
         """Yield the ids of the entries that lie in a part's range but are not among its events."""
         present = {_dot_of(event) for event in part.events}
-        present |= {_split_dot(dot) for copies in part.copies.values() for dot in copies}
+        present |= {split_dot(dot) for copies in part.copies.values() for dot in copies}
         before = {} if part.after is None else part.after.vector
         for replica, (sequences, times, numbers) in self._of_replica.items():
             first = bisect_right(sequences, before.get(replica, 0))
@@ -356,9 +357,4 @@ def _parse_dot(text: bytes) -> _Dot | None:
 
 
 def _dot_of(event: Event) -> _Dot:
-    return _split_dot(event.dot)
-
-
-def _split_dot(dot: str) -> _Dot:
-    replica, _, sequence = dot.partition(":")
-    return int(replica, 16), int(sequence)
+    return split_dot(event.dot)
