@@ -40,6 +40,7 @@ from crdtmem.api.transfer.export import from_json, to_json
 from crdtmem.common.addresses import WEB_SCHEMES, mistake_in
 from crdtmem.crdt.codec import freeze
 from crdtmem.errors import ConfigError, InvalidValue, LimitExceeded, Unreachable
+from crdtmem.integrations.bridge.payloads import as_json, as_text
 
 _LOGIN_VARIABLE: Final = "SCHEMA_REGISTRY_LOGIN"
 _TIMEOUT_S: Final = 10
@@ -81,11 +82,6 @@ _MISFITS: Final = (
 _logger = logging.getLogger(__name__)
 
 
-def as_json(value: Any) -> bytes:
-    """Return a value as JSON."""
-    return json.dumps(to_json(value), ensure_ascii=False).encode()
-
-
 def of_json(data: bytes) -> Any:
     """Parse data as JSON; if that fails, return it as text, or as bytes if it is not UTF-8."""
     text = as_text(data)
@@ -97,14 +93,6 @@ def of_json(data: bytes) -> Any:
     except ValueError, RecursionError, InvalidValue, LimitExceeded:
         return text
     return value
-
-
-def as_text(data: bytes) -> str | bytes:
-    """Return data as text, or as it is if it is no UTF-8."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
 
 
 def is_schema_error(error: ConfigError) -> bool:

@@ -28,7 +28,8 @@ from crdtmem.integrations.bridge.kafka.reader import (
     reading,
 )
 from crdtmem.integrations.bridge.kafka.record import PositionRecord
-from crdtmem.integrations.bridge.kafka.schemas import as_json, as_text, is_schema_error, of_json
+from crdtmem.integrations.bridge.kafka.schemas import is_schema_error, of_json
+from crdtmem.integrations.bridge.payloads import as_json, as_text
 from crdtmem.integrations.bridge.source import SourceItem, SourcePage
 
 _VERSION: Final = 2

@@ -19,7 +19,7 @@ from crdtmem.integrations.bridge.kafka.batches import partition_of
 from crdtmem.integrations.bridge.kafka.client import HEADER_PREFIX
 from crdtmem.integrations.bridge.kafka.reader import TopicReader
 from crdtmem.integrations.bridge.kafka.record import PositionRecord
-from crdtmem.integrations.bridge.kafka.schemas import as_text
+from crdtmem.integrations.bridge.payloads import as_text
 
 BRIDGE: Final = f"{HEADER_PREFIX}bridge"
 ROUND: Final = f"{HEADER_PREFIX}round"

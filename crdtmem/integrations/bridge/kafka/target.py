@@ -32,7 +32,7 @@ from crdtmem.integrations.bridge.kafka.client import (
 from crdtmem.integrations.bridge.kafka.old_forms import is_selected_stream_topic
 from crdtmem.integrations.bridge.kafka.reader import reading
 from crdtmem.integrations.bridge.kafka.record import PositionRecord
-from crdtmem.integrations.bridge.kafka.schemas import as_json, is_schema_error
+from crdtmem.integrations.bridge.kafka.schemas import is_schema_error
 from crdtmem.integrations.bridge.kafka.survey import (
     BRIDGE,
     CREATED,
@@ -43,6 +43,7 @@ from crdtmem.integrations.bridge.kafka.survey import (
     TopicSurvey,
     checksum,
 )
+from crdtmem.integrations.bridge.payloads import as_json
 from crdtmem.integrations.bridge.target import (
     PAGE,
     STREAM,

@@ -20,6 +20,7 @@ from crdtmem.api.transfer.export import from_json
 from crdtmem.errors import ConfigError, InvalidValue
 from crdtmem.integrations.bridge.comparing import Difference, VerificationReport
 from crdtmem.integrations.bridge.dated import Dated
+from crdtmem.integrations.bridge.payloads import as_text
 from crdtmem.integrations.bridge.redis.client import (
     STREAM_INFO,
     EntryId,
@@ -362,7 +363,7 @@ class RedisSource(Dated):
                         key, value, kind, headers, self._time(int(values["at_us"][0])), origin
                     )
         texts = {
-            name: _text(some[0]) if len(some) == 1 else [*map(_text, some)]
+            name: as_text(some[0]) if len(some) == 1 else [*map(as_text, some)]
             for name, some in values.items()
         }
         return SourceItem(
@@ -373,15 +374,7 @@ class RedisSource(Dated):
         return at_us if _EARLIEST_US <= at_us <= self.now_us() + _AHEAD_US else 0
 
 
-def _text(data: bytes) -> str | bytes:
-    """Return data as text, or as it is if it is no UTF-8."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return data
-
-
 def _name(data: bytes) -> str:
     """Return a key or the name of a field as text; one that is no UTF-8 in hexadecimal."""
-    text = _text(data)
+    text = as_text(data)
     return text if isinstance(text, str) else f"\ufffd{data.hex()}"

@@ -13,11 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.api.transfer.export import to_json
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.space_names import parse_space, space_text
 from crdtmem.integrations.bridge.comparing import checksum_of
+from crdtmem.integrations.bridge.payloads import as_json
 from crdtmem.integrations.bridge.redis.client import Command, chunks
 from crdtmem.integrations.bridge.target import KeyReading, TypedKey
 
@@ -143,7 +143,7 @@ def fields_of(event: Event) -> list[bytes]:
     fields = []
     for name in FIELDS:
         value = getattr(event, name)
-        fields += [name.encode(), _json(value) if name in ("value", "headers") else _plain(value)]
+        fields += [name.encode(), as_json(value) if name in ("value", "headers") else _plain(value)]
     return fields
 
 
@@ -161,15 +161,11 @@ def user_of_fact_json(fact: bytes | None) -> str:
     return ""
 
 
-def _json(value: Any) -> bytes:
-    return json.dumps(to_json(value), ensure_ascii=False).encode()
-
-
 def _plain(value: Any) -> bytes:
     """Return texts, bytes and numbers as they are, and anything else as JSON."""
     if isinstance(value, bytes):
         return value
-    return str(value).encode() if type(value) in (str, int, float) else _json(value)
+    return str(value).encode() if type(value) in (str, int, float) else as_json(value)
 
 
 def _sort_json_keys(data: bytes) -> bytes:
