@@ -27,7 +27,7 @@ from crdtmem.api.jobs.job import start_task
 from crdtmem.api.session import Session
 from crdtmem.common.event_loops import running_loop
 from crdtmem.common.ownership import in_children
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.facts.turns import LEARNING
 from crdtmem.errors import (
     ConditionFailed,
@@ -88,11 +88,11 @@ class BackgroundWork:
         self._is_closed = self._is_stopped = False
         self._may_claim = True
         self.counts = Learned()
-        self.tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        self.tasks: deque[SpaceKey] = deque(maxlen=_AWAITED_TASKS)
         """The tasks of the turns that were stored here or handed over, until they are awaited."""
-        self.old_tasks: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        self.old_tasks: deque[SpaceKey] = deque(maxlen=_AWAITED_TASKS)
         """The tasks that ``relearn`` has queued here; a program that ends leaves them waiting."""
-        self.unqueued: deque[tuple[SpaceName, str]] = deque(maxlen=_AWAITED_TASKS)
+        self.unqueued: deque[SpaceKey] = deque(maxlen=_AWAITED_TASKS)
         """The turns that were stored here while their space had no learner."""
         self.after_fork()
         in_children(self)

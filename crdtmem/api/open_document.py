@@ -33,7 +33,7 @@ from crdtmem.api.document_conflict import DocumentConflict
 from crdtmem.api.texts.made_edits import edits_made, edits_of_values, replacing
 from crdtmem.api.texts.updates import text_update
 from crdtmem.api.texts.words import Edit, edits
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.codec import varint
 from crdtmem.crdt.datatypes.document import update_of, updates_of, visible
 from crdtmem.crdt.datatypes.yjs_displaced import (
@@ -213,7 +213,7 @@ def _replaces_updates(entry: Entry) -> bool:
 
 async def open_document(
     backend: Backend,
-    place: tuple[SpaceName, str],
+    place: SpaceKey,
     kept: OpenDocument | None = None,
     at_least: AnyContext | None = None,
 ) -> OpenDocument:

@@ -19,7 +19,7 @@ from inspect import CORO_CLOSED, CORO_CREATED, getcoroutinestate
 from itertools import groupby
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.codec import detached
 from crdtmem.crdt.slices import sliced
 from crdtmem.errors import LocalError
@@ -68,7 +68,7 @@ class TransactionCalls:
         self._named: dict[bytes, int] = {}
         self._calls: list[Coroutine[Any, Any, Any]] = []
         self._serial: set[Coroutine[Any, Any, Any]] = set()
-        self.claims: dict[tuple[SpaceName, str], Mapping[str, Any]] = {}
+        self.claims: dict[SpaceKey, Mapping[str, Any]] = {}
         """The last claim that the transaction writes to each fact, by space and id."""
         self.any = False
         """Whether facts or tasks were used, whose calls may find nothing to change."""

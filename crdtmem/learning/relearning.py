@@ -14,7 +14,7 @@ from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import by_beginning
 from crdtmem.api.session import Session
 from crdtmem.api.tasks.tasks import Task
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.facts.turns import LEARNED, LEARNING, USER_TURN
 from crdtmem.crdt.own_records import FAILED_TURN
 from crdtmem.crdt.subjects import is_refused_as_erased
@@ -42,7 +42,7 @@ async def relearn(
     *,
     user: str | None,
     all_turns: bool,
-    note_task: Callable[[tuple[SpaceName, str]], object] = lambda _: None,
+    note_task: Callable[[SpaceKey], object] = lambda _: None,
 ) -> int:
     """Queue the failed turns or all turns, of a user or of everybody; return their number."""
     count, asked = 0, ALL_TURNS if all_turns else FAILED_TURNS

@@ -12,7 +12,7 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import Any
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, SCOPES, FactType
 from crdtmem.crdt.entries import ORIGIN
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_key, policy_space
@@ -23,7 +23,7 @@ from crdtmem.replica.facts.index import FactIndex
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 
 
-def forms_of_place(space: SpaceName, key: str) -> Iterator[tuple[SpaceName, str]]:
+def forms_of_place(space: SpaceName, key: str) -> Iterator[SpaceKey]:
     """Yield space and key as given, then in every other form."""
     for name in (space, *other_forms(space)):
         for text in (key, *other_forms(key)):

@@ -25,7 +25,7 @@ from enum import IntEnum
 from itertools import chain
 from typing import Any, Final
 
-from crdtmem.crdt.batch import Batch, SpaceName, Tips, decode_batch
+from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName, Tips, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED, SHAPES
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -147,7 +147,7 @@ class Installation:
             vector.join(self.header.vector)
         return vector
 
-    def streams(self) -> set[tuple[SpaceName, str]]:
+    def streams(self) -> set[SpaceKey]:
         """Return the streams that have events among what is installed."""
         held = {
             (table.space, key)

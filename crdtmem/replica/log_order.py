@@ -13,7 +13,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Collection, Generator, Iterable, Iterator
 from typing import Any, Final
 
-from crdtmem.crdt.batch import Segment, SpaceName
+from crdtmem.crdt.batch import Segment, SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.log import LogType, canonical_order
 from crdtmem.crdt.entries import (
     OPERATION_ID,
@@ -36,8 +36,6 @@ ENTRIES_KEPT: Final = 1_000_000
 
 _ENDS: Final = frozenset({"offer", "pop", "remove"})
 """Operations that look for the last entry of a log, or for copies of an entry."""
-
-_Name = tuple[SpaceName, str]
 
 
 class LogOrder:
@@ -156,7 +154,7 @@ class LogOrders:
     """The orders of one replica's logs."""
 
     def __init__(self) -> None:
-        self._orders: OrderedDict[_Name, LogOrder] = OrderedDict()
+        self._orders: OrderedDict[SpaceKey, LogOrder] = OrderedDict()
         self.offers = Offers()
 
     def note(self, segment: Segment) -> None:

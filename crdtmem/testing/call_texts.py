@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import Frozen, thaw
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.fact import FactType
@@ -80,7 +80,7 @@ def answer_text(request: Any, task: Any) -> str:
     )
 
 
-def places_written(transaction: Transaction) -> Iterator[tuple[SpaceName, str]]:
+def places_written(transaction: Transaction) -> Iterator[SpaceKey]:
     """Yield the space and key of each write."""
     for step in transaction.writes:
         for key in step.keys if isinstance(step, PutRun) else [step.key]:

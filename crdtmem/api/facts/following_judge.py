@@ -27,7 +27,7 @@ from crdtmem.api.jobs.lease import Lease, covers_all
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.shards.tenants import backend_of
 from crdtmem.common.backoff import Backoff
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Overloaded
@@ -38,7 +38,7 @@ _CHANGES_AT_ONCE: Final = 1_000
 _LONGEST_PAUSES: Final = 40
 """After failures the pause doubles up to so many of the lease's pauses: a minute by default."""
 
-_Changes = dict[tuple[SpaceName, str], set[int]]
+_Changes = dict[SpaceKey, set[int]]
 """The dots of some changes, by the space and id of their fact."""
 
 

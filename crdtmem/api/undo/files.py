@@ -26,7 +26,7 @@ from crdtmem.api.files.records import FileRecord, RecordEntry, is_record, is_unc
 from crdtmem.api.files.writer import FileWriter
 from crdtmem.api.undo.writes import AuthorWrites, UndoPlan, writes_undone_by
 from crdtmem.api.versions import KeyHistory
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.replica.transaction import Operation
@@ -57,7 +57,7 @@ class ReturningFiles:
         self._memory = memory
         self._writes = writes
         self._plan_key = plan_key
-        self._of_leaving: dict[tuple[SpaceName, str], _Obstacles] = {}
+        self._of_leaving: dict[SpaceKey, _Obstacles] = {}
 
     async def refusal(self, space: SpaceName, file: str, plan: UndoPlan | None) -> str:
         """Return why a file must stay as it is, or nothing. ``plan`` is that of its record."""

@@ -35,7 +35,7 @@ from crdtmem.api.backend import NO_ERASURES, ChangeFeed
 from crdtmem.api.lost_writes import goes_on
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.shards.tenants import concerning
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.version_vector import Context, VersionVector, complete_text
 from crdtmem.errors import HistoryGap, NotCovered, Unreachable
 from crdtmem.integrations.bridge import ownership
@@ -126,9 +126,9 @@ class Follower:
         # What the node had joined when the follower noticed a backlog.
         self._backlog_end: Context | None = None
         # For the streams that changed lately, the vector up to which each was cut.
-        self._stream_starts: dict[tuple[SpaceName, str], VersionVector] = {}
+        self._stream_starts: dict[SpaceKey, VersionVector] = {}
         # For streams with removals, the digest of erasures at which each was last compared.
-        self._compared_at: dict[tuple[SpaceName, str], int] = {}
+        self._compared_at: dict[SpaceKey, int] = {}
         # When keys expire next. The follower deletes them from the target on time, because their
         # removal may come late from a region that is cut off.
         self._expiries: dict[TypedKey, int] = {}

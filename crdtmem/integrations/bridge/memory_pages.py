@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
 from crdtmem.api.session import MemoryProtocol
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import Event
@@ -79,7 +79,7 @@ async def _reading_pages(
 
 async def event_pages(
     memory: MemoryProtocol,
-    stream: tuple[SpaceName, str],
+    stream: SpaceKey,
     after: Context | None,
     renew: Callable[[], Awaitable[None]],
 ) -> AsyncIterator[tuple[StreamPart, bool]]:

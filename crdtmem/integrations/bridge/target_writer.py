@@ -8,7 +8,7 @@ from heapq import nsmallest
 from operator import itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.integrations.bridge.target import (
     PAGE,
@@ -52,7 +52,7 @@ class TargetWriter:
         self.position = replace(self.position, **changes)
 
     def move_and_drop_cursors(
-        self, joined: Context, only: tuple[SpaceName, str] | None = None, **changes: Any
+        self, joined: Context, only: SpaceKey | None = None, **changes: Any
     ) -> None:
         """Update the position like ``move``, and drop the stream cursors that ``joined`` covers.
 

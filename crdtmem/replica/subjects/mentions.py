@@ -22,7 +22,7 @@ from itertools import chain
 from operator import attrgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName, SpaceTest
+from crdtmem.crdt.batch import SpaceKey, SpaceName, SpaceTest
 from crdtmem.crdt.codec import unpack
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.base import field_element
@@ -345,7 +345,7 @@ class EventSearch:
         self.found: dict[str, Mention] = {}
         """The mentions by dot: an event may be read twice, from the store and from the archive."""
         # By stream: the last bare events in which a match may begin, each with its last bytes.
-        self._tails: dict[tuple[SpaceName, str], list[tuple[EventRow, bytes]]] = {}
+        self._tails: dict[SpaceKey, list[tuple[EventRow, bytes]]] = {}
 
     def add_in_slices(self, rows: Iterable[EventRow]) -> Generator[None]:
         """Search the next events; the field of each mention is the event's key."""

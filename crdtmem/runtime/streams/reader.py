@@ -18,7 +18,7 @@ from typing import Any, Final
 from weakref import WeakValueDictionary
 
 from crdtmem.common.event_loops import retrieve_error
-from crdtmem.crdt.batch import Batch, SpaceName
+from crdtmem.crdt.batch import Batch, SpaceKey, SpaceName
 from crdtmem.crdt.streams.event import (
     BUCKETS,
     ORIGINALS,
@@ -75,7 +75,7 @@ class EventReader:
         self._ahead = ReadAhead() if read_ahead else None
         self._runtime, self._run_blocking = runtime, run_blocking
         # One signal per stream; it is freed when no reader waits for it any more.
-        self._waiting = WeakValueDictionary[tuple[SpaceName, str], asyncio.Event]()
+        self._waiting = WeakValueDictionary[SpaceKey, asyncio.Event]()
         # The reads under way, by their signal and arguments: see ``_read_shared``.
         self._reading: dict[Hashable, asyncio.Future[EventPage]] = {}
         runtime.on_gap_filled = self._wake
@@ -240,7 +240,7 @@ class EventReader:
             reading.add_done_callback(end)
         return await asyncio.shield(reading)
 
-    def _next_event_signal(self, stream_name: tuple[SpaceName, str]) -> asyncio.Event:
+    def _next_event_signal(self, stream_name: SpaceKey) -> asyncio.Event:
         """Return the signal that is set when the next event of a stream is published."""
         self._subscribe()
         return self._waiting.setdefault(stream_name, asyncio.Event())

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable
 from copy import copy
 from functools import partial
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.subjects import ARCHIVED
 from crdtmem.crdt.version_vector import Context, VersionVector
 from crdtmem.engine import Engine
@@ -45,7 +45,7 @@ class ArchiveErasure:
         self._clean: dict[str, Outline] = {}
         self._cleaned_for: frozenset[str] = frozenset()
 
-    def run(self, places: Callable[[], Iterable[tuple[SpaceName, str]]]) -> Procedure[bool]:
+    def run(self, places: Callable[[], Iterable[SpaceKey]]) -> Procedure[bool]:
         """Erase the archive if this member cuts streams; return whether erasures still wait for it.
 
         ``places`` returns all streams. A failure is recorded for all members, and raised.
@@ -67,7 +67,7 @@ class ArchiveErasure:
         return bool(new)
 
     def _erase(
-        self, engine: Engine, new: frozenset[str], places: Iterable[tuple[SpaceName, str]]
+        self, engine: Engine, new: frozenset[str], places: Iterable[SpaceKey]
     ) -> Procedure[None]:
         executor, archive = self._executor, self._executor.archive
         erased, known = copy(engine.replica.erased), engine.state.vector.copy()

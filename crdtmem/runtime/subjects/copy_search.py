@@ -10,7 +10,7 @@ from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from crdtmem.crdt.batch import SpaceName, decode_batch
+from crdtmem.crdt.batch import SpaceKey, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
 from crdtmem.crdt.datatypes.fact import FactType
@@ -105,9 +105,7 @@ def _fact_fields(
     return found
 
 
-def _summaries(
-    state: State, streams: set[tuple[SpaceName, str]]
-) -> Generator[None, None, list[Copy]]:
+def _summaries(state: State, streams: set[SpaceKey]) -> Generator[None, None, list[Copy]]:
     found: list[Copy] = []
     tables = [state.find(space, REGISTER) for space in {space for space, _ in streams}]
     for table, keys in walk(state, filter(None, tables)):

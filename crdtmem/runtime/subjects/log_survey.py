@@ -28,7 +28,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final, NamedTuple
 
-from crdtmem.crdt.batch import Batch, KeyPlace, Segment, SpaceName, decode_batch
+from crdtmem.crdt.batch import Batch, KeyPlace, Segment, SpaceKey, SpaceName, decode_batch
 from crdtmem.crdt.chosen_segments import chosen_segments
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.columns import unpack_keys
@@ -126,8 +126,8 @@ class LogSurvey:
         self._renamed = DotBitmap()
         # By main space and key: each fact with an erased claim, and the erasure that takes its next
         # entries, if any. A fact with such next entries also has the spaces in which they lie.
-        self._erased_facts: dict[tuple[SpaceName, str], Erasure | None] = {}
-        self._spaces_of_parts: dict[tuple[SpaceName, str], set[SpaceName]] = {}
+        self._erased_facts: dict[SpaceKey, Erasure | None] = {}
+        self._spaces_of_parts: dict[SpaceKey, set[SpaceName]] = {}
         self.removed_parts: set[int] = set()
         """Unmarked parts of facts and documents, which only a later removal showed to be erased."""
         self._position = 0

@@ -32,7 +32,7 @@ from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from crdtmem.common.addresses import mistake_in
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes.stream import begin_of
 from crdtmem.crdt.streams.event import EventPage, EventRow, key_of, order_of
@@ -312,9 +312,7 @@ class Archive:
             self._listed = None, []
         return name, Outline.of(part._replace(rows=rows))
 
-    def _put(
-        self, stream: tuple[SpaceName, str], rank: str, part: Slice, held: Iterable[EventRow]
-    ) -> str:
+    def _put(self, stream: SpaceKey, rank: str, part: Slice, held: Iterable[EventRow]) -> str:
         """Write some events of a slice durably, and return its name."""
         rows = [
             (row.replica, row.sequence, row.data, *part.later.get((row.replica, row.sequence), ()))

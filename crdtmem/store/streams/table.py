@@ -30,7 +30,7 @@ from math import inf
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.entries import Dot, pack_dot
 from crdtmem.crdt.streams.event import (
@@ -115,7 +115,7 @@ class EventTable:
 
     def __init__(self, connection: Any) -> None:
         self.connection = connection
-        self._ids: dict[tuple[SpaceName, str], int] = {}
+        self._ids: dict[SpaceKey, int] = {}
         self.exists = self._has_table("event")
         self._next = 1
         if self.exists:

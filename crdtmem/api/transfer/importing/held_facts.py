@@ -14,7 +14,7 @@ from typing import Any
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.importing.records import RecordRow
 from crdtmem.api.transfer.importing.stored_keys import StoredKeys
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey
 from crdtmem.crdt.datatypes.codes import FACT
 from crdtmem.crdt.datatypes.fact import CLAIM, checked_claim
 from crdtmem.crdt.entries import ORIGIN, parse_dot, unpack_dot
@@ -29,7 +29,7 @@ class HeldFacts:
     def __init__(self, memory: MemoryProtocol, stored: StoredKeys) -> None:
         self._memory = memory
         self._stored = stored
-        self._outdated: tuple[SpaceName, str] | None = None
+        self._outdated: SpaceKey | None = None
 
     async def merged(self, row: RecordRow) -> RecordRow | None:
         """Return a row with the claims that it replaces; ``None`` if its claim is outdated."""

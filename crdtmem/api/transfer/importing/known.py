@@ -87,7 +87,7 @@ from crdtmem.api.transfer.importing.records import (
 from crdtmem.api.transfer.importing.renewals import Renewals
 from crdtmem.api.transfer.importing.stored_keys import StoredKeys
 from crdtmem.api.transfer.importing.teams import TeamMoves
-from crdtmem.crdt.batch import SpaceName
+from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, scopes_in
 from crdtmem.crdt.dot_bitmap import DotBitmap
@@ -224,7 +224,7 @@ class ImportPlanner:
         self._of_part: dict[str, str] = {}
         # The claims of the latest planned facts by their ids, which cannot be read yet.
         self._claims = FIFOCache[str, dict[str, Any]](_RECENT)
-        self._claimed: tuple[SpaceName, str] | None = None
+        self._claimed: SpaceKey | None = None
         self._sources: dict[str, str] = {}
         # The dots of noted records by the space to which they were moved.
         self._noted: dict[SpaceName | None, DotBitmap] = {}

@@ -27,7 +27,7 @@ from crdtmem.api.transfer.importing.events import ImportEvent, label
 from crdtmem.api.transfer.importing.planning import plan
 from crdtmem.api.transfer.importing.records import RecordRow
 from crdtmem.api.transfer.importing.stored_keys import StoredKeys
-from crdtmem.crdt.batch import KeyPlace, SpaceName
+from crdtmem.crdt.batch import KeyPlace, SpaceKey, SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, LOG, MAP, REGISTER
 from crdtmem.crdt.entries import ORIGIN, parse_dot, unpack_dot
@@ -83,7 +83,7 @@ class UnmarkedImports:
         self._memory = memory
         self._space = space
         self._stored = stored
-        self._logs: dict[tuple[SpaceName, str], frozenset[str]] = {}
+        self._logs: dict[SpaceKey, frozenset[str]] = {}
         self._origins: tuple[KeyPlace | None, frozenset[str]] = (None, frozenset())
         self._marked: KeyPlace | None = None
 
