@@ -51,6 +51,7 @@ from crdtmem.crdt.folds import Folds
 from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.prolonging import PROLONGS, any_prolongs, prolonged
 from crdtmem.crdt.schemas.declared import Schemas
+from crdtmem.crdt.slices import finish
 from crdtmem.errors import Forbidden, InvalidValue, UnknownName
 
 DISPLACED: Final = "displaced value at "
@@ -588,6 +589,14 @@ class NestedType(DataType):
             for field, slot in place.items():
                 if type(slot) is Siblings and is_conflict(entries := reader.live(slot)):
                     yield field, entries
+
+
+class SlicedType(NestedType):
+    """A datatype that overrides ``value_in_slices``, and computes its value only there."""
+
+    def value(self, place: FieldSlots | None, reader: Reader) -> Any:
+        """Return the result of ``value_in_slices``, without pauses."""
+        return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
 
 
 def live_entries(slots: list[Any], reader: Reader) -> list[Entry]:

@@ -34,17 +34,17 @@ from crdtmem.crdt.datatypes.base import (
     MOST_DISPLACED,
     OWN_DOT,
     Call,
-    NestedType,
     Places,
     Reader,
     Rest,
+    SlicedType,
     WriteView,
     live_entries,
 )
 from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, FieldSlots
 from crdtmem.crdt.file_keys import file_of
-from crdtmem.crdt.slices import finish, sliced
+from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import persons_of, require_same_persons
 from crdtmem.errors import ConditionFailed, InvalidValue
 
@@ -64,7 +64,7 @@ COMPACT_LIMIT_BYTES: Final = 256 * 1024
 """The largest compacted update: far below the limit on values, so that every node accepts it."""
 
 
-class DocumentType(NestedType):
+class DocumentType(SlicedType):
     """A pycrdt document, stored as its updates."""
 
     name = "document"
@@ -141,14 +141,10 @@ class DocumentType(NestedType):
         """Return whether any update is visible."""
         return bool(self._shown(place, reader))
 
-    def value(self, place: FieldSlots | None, reader: Reader) -> dict[str, Any]:
-        """Return the document's roots as plain values, by name."""
-        return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
-
     def value_in_slices(
         self, place: Places, reader: Reader, also: list[str]
     ) -> Generator[None, None, dict[str, Any]]:
-        """Return the result of ``value``, in slices, except for the library's own calls.
+        """Return the roots as plain values by name, in slices except for the library's own calls.
 
         Adds the paths of displaced values (see ``yjs_displaced``) to ``also``.
         """

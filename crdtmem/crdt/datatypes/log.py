@@ -24,9 +24,9 @@ from crdtmem.crdt.datatypes.base import (
     OWN_DOT,
     Call,
     ChangeView,
-    NestedType,
     Places,
     Reader,
+    SlicedType,
     WriteView,
     live_entries,
 )
@@ -36,7 +36,6 @@ from crdtmem.crdt.entries import (
     SEQUENCE_MASK,
     Entry,
     Field,
-    FieldSlots,
     FirstTransactions,
     dot_text,
     note_transactions,
@@ -44,7 +43,7 @@ from crdtmem.crdt.entries import (
     parse_dot,
     unpack_dot,
 )
-from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.errors import ConditionFailed, InvalidValue
 
 MOST_OFFERED: Final = 1_000
@@ -56,7 +55,7 @@ def canonical_order(entry: Entry) -> tuple[int, int]:
     return entry[2].order, entry[0]
 
 
-class LogType(NestedType):
+class LogType(SlicedType):
     """An append-only list, in canonical order."""
 
     name = "log"
@@ -149,14 +148,10 @@ class LogType(NestedType):
         """Remove every entry that was observed."""
         view.remove_each(list(view.fields()))
 
-    def value(self, place: FieldSlots | None, reader: Reader) -> list[Any]:
-        """Return all values, in canonical order."""
-        return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
-
     def value_in_slices(
         self, place: Places, reader: Reader, also: list[str]
     ) -> Generator[None, None, list[Any]]:
-        """Return the result of ``value``, in slices."""
+        """Return all values, in canonical order and in slices."""
         values: list[Any] = []
         for part in sliced((yield from _shown(place, reader))):
             values += [thaw(value) for _, value, _ in part]

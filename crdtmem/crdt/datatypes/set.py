@@ -23,10 +23,10 @@ from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import STR_ONLY, freeze
 from crdtmem.crdt.datatypes.base import (
     Call,
-    NestedType,
     Places,
     Reader,
     Rest,
+    SlicedType,
     WriteView,
     element_field,
     field_element,
@@ -41,7 +41,7 @@ from crdtmem.crdt.datatypes.remove_wins import (
 )
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, Slot
 from crdtmem.crdt.resolvers.order import order_key
-from crdtmem.crdt.slices import finish, sliced, sorted_in_slices
+from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.text.spelling import held_form
 from crdtmem.errors import InvalidValue
 
@@ -51,7 +51,7 @@ def _is_plain(slot: Any) -> bool:
     return type(slot) is tuple and slot[1] is True and slot[2].expires_at_us is None
 
 
-class _ElementSet(NestedType):
+class _ElementSet(SlicedType):
     """The common part of both sets: addressing by element, and the reading."""
 
     operations: ClassVar[Mapping[str, str]] = {
@@ -122,14 +122,10 @@ class _ElementSet(NestedType):
         """Return whether the set contains any element."""
         return place is not None and any(self.holds(slot, reader) for slot in place.values())
 
-    def value(self, place: FieldSlots | None, reader: Reader) -> list[Any]:
-        """Return the elements as a list, in the total order of values."""
-        return finish(self.value_in_slices(() if place is None else place.items(), reader, []))
-
     def value_in_slices(
         self, place: Places, reader: Reader, also: list[str]
     ) -> Generator[None, None, list[Any]]:
-        """Return the result of ``value``, in slices."""
+        """Return the elements as a list, in the total order of values and in slices."""
         held: list[Field] = []
         for part in sliced(place):
             held += [field for field, slot in part if _is_plain(slot) or self.holds(slot, reader)]
