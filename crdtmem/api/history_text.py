@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.text.counted import counted, size_text
 from crdtmem.crdt.text.timestamps import as_text
+from crdtmem.crdt.units import SECOND_US
 
 
 def second_text(time_us: int) -> str:

@@ -42,7 +42,6 @@ from typing import Any, Final
 
 from cachetools import FIFOCache
 
-from crdtmem.common.units import HOUR_US
 from crdtmem.coordination.decisions import (
     PATIENCE_US,
     Decider,
@@ -62,6 +61,7 @@ from crdtmem.crdt.policy import Policy
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import ENDED, REQUEST_PREFIX, TASK_PREFIX
+from crdtmem.crdt.units import HOUR_US
 from crdtmem.membership.members import Epoch, replica_of_key, replica_text
 from crdtmem.replica.clock_votes import FAR_US
 from crdtmem.replica.clocks import STEP_US

@@ -9,7 +9,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.history.announcements import Announcement, HistoryRecord, announcement_of
 from crdtmem.history.holders import (

@@ -18,9 +18,9 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 from typing import Any, Final
 
-from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.folds import awaited
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, DurabilityTimeout
 from crdtmem.membership.members import Epoch

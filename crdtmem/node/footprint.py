@@ -15,13 +15,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import AUDIT_SPACE
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
+from crdtmem.crdt.units import DAY_US
 from crdtmem.replica.packer import sampled_weight
 from crdtmem.runtime.allowance import packing_status
 from crdtmem.system.process import resident_bytes

@@ -17,9 +17,9 @@ import logging
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.policy import SYSTEM_SPACE
+from crdtmem.crdt.units import DAY_US
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError
 from crdtmem.history.announcements import (

@@ -22,9 +22,9 @@ from typing import Final, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.text.look_alikes import unified
 from crdtmem.crdt.text.scripts import is_piece
+from crdtmem.crdt.units import DAY_US
 from crdtmem.recall.cues import is_past_tense
 from crdtmem.recall.languages import listed_in, table
 from crdtmem.recall.query_terms import meaningful_words, word_count, words

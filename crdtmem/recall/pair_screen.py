@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import numpy as np
 
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.recall.cues import CHANGE, OWN, marks_of
 from crdtmem.recall.embedders import make_embedder
 from crdtmem.recall.query_terms import STOP_WORDS, words

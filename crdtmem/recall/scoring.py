@@ -39,7 +39,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crdtmem.api.facts.search_query import RecallQuery
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.recall.cues import (
     ANYTHING,
     ASKS,

@@ -400,7 +400,7 @@ class SearchService:
         If facts fade, or the question may count from today, its answer holds until midnight.
         """
         # Imported late: the indexer has loaded most of it on its own thread.
-        from crdtmem.common.units import DAY_US
+        from crdtmem.crdt.units import DAY_US
         from crdtmem.recall.dates import named_periods
         from crdtmem.recall.scoring import chosen
 

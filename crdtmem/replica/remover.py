@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE
 from crdtmem.crdt.datatypes.codes import REGISTER
@@ -20,6 +19,7 @@ from crdtmem.crdt.policy import IMPORTS_SPACE, Policy
 from crdtmem.crdt.prolonging import expiry_dot
 from crdtmem.crdt.table import State
 from crdtmem.crdt.table_index import TASKS_LABEL
+from crdtmem.crdt.units import DAY_US
 from crdtmem.replica.clocks import Clocks
 from crdtmem.replica.expiry import ExpiryQueue, Proof
 from crdtmem.replica.removal_rounds import ANSWER_US, RemovalRounds

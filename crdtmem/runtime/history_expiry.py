@@ -23,7 +23,6 @@ from functools import cached_property, partial
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName, decode_batch
 from crdtmem.crdt.codec import pack, unpack
 from crdtmem.crdt.datatypes import NESTED
@@ -31,6 +30,7 @@ from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.policy import ERASURES_SPACE, HIDDEN_SPACES
 from crdtmem.crdt.redaction import LiveDots, redact_batch
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.units import DAY_US
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import CrdtmemError, HistoryGap
 from crdtmem.replica.effects import Alarm

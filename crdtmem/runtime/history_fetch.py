@@ -23,8 +23,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.entries import unpack_dot
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.crdt.version_vector import Beginning, VersionVector
 from crdtmem.errors import Closed, CrdtmemError
 from crdtmem.replica.effects import Alarm, FillHistory

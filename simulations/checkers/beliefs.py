@@ -24,7 +24,7 @@ from itertools import pairwise
 from math import inf
 from typing import Final
 
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from simulations.clock_records import Contact
 from simulations.node import Machine
 from simulations.world import SECOND, World

@@ -12,11 +12,11 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.snapshot import SnapshotHeader
 from crdtmem.crdt.table import State
+from crdtmem.crdt.units import DAY_US
 from crdtmem.replica.install_snapshot import Installation, Kind
 from simulations.faults.base import (
     Arguments,

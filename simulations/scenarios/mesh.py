@@ -1,6 +1,6 @@
 """Nodes find each other by the mesh while machines, keys and datagrams fail."""
 
-from crdtmem.common.units import HOUR_US, SECOND_US
+from crdtmem.crdt.units import HOUR_US, SECOND_US
 from simulations.stage import Stage, scenario
 
 _HALF_HOUR_S = 1_800

@@ -1,6 +1,6 @@
 """Machines and regions fail, stay away, and return."""
 
-from crdtmem.common.units import HOUR_US
+from crdtmem.crdt.units import HOUR_US
 from simulations.stage import Stage, scenario
 
 _DAY_S = 86_400

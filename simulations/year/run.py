@@ -6,10 +6,10 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from crdtmem.common.units import DAY_US, HOUR_US
 from crdtmem.crdt.batch import KeyPlace, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES, NESTED
 from crdtmem.crdt.policy import HIDDEN_SPACES
+from crdtmem.crdt.units import DAY_US, HOUR_US
 from simulations.checkers.erasure import content_of
 from simulations.environment import SMALL_LIMITS, WorldConfig
 from simulations.errors import SafetyViolation

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from crdtmem import Memory, Policy
 from crdtmem.api.facts.search_query import RecallQuery
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.recall.dates import NEAR, OUTSIDE, WITHIN, named_periods
 from crdtmem.recall.search import SearchService
 from tests.recall.embedding_models import told

@@ -8,9 +8,9 @@ from random import Random
 
 import pytest
 
-from crdtmem.common.units import DAY_US, HOUR_US
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
 from crdtmem.crdt.redaction import is_redacted
+from crdtmem.crdt.units import DAY_US, HOUR_US
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import HistoryGap
 from crdtmem.replication.messages import HistoryAnswer, HistoryPart

@@ -13,9 +13,9 @@ from crdtmem.api.facts.long_messages import BEGINNING, beginning_of, first_part_
 from crdtmem.api.facts.outdated_turns import changes_of
 from crdtmem.api.facts.quoting import quoted_name, quoted_note, quoted_text
 from crdtmem.api.facts.shared_fact import once_per_fact
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.facts.turns import EXTRACTOR, SPEAKERS, offset_us_in
 from crdtmem.crdt.text.timestamps import as_text
+from crdtmem.crdt.units import DAY_US
 
 QUOTED_LETTERS: Final = 300
 MOST_QUOTED: Final = 3

@@ -26,7 +26,6 @@ from crdtmem.api.holders import members_hint
 from crdtmem.api.policies import find_policy
 from crdtmem.api.undo.scope import Scope
 from crdtmem.api.undo.writes import AuthorWrites
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes import DATATYPES
 from crdtmem.crdt.datatypes.codes import FACT, REGISTER
@@ -34,6 +33,7 @@ from crdtmem.crdt.facts.findings import is_team_space
 from crdtmem.crdt.policy import HIDDEN_SPACES, SYSTEM_SPACE, Policy, policy_key, policy_space
 from crdtmem.crdt.policy_choices import value_of
 from crdtmem.crdt.text.timestamps import as_text
+from crdtmem.crdt.units import DAY_US
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import Forbidden, HistoryGap, InvalidValue, LimitExceeded
 from crdtmem.replica.changes import Change, Part

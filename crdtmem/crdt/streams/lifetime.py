@@ -15,10 +15,10 @@ from functools import partial
 from math import inf
 from typing import Any, Final
 
-from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.streams.fields import attribute_names, attributes_of
 from crdtmem.crdt.table import State
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 

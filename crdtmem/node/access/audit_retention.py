@@ -15,13 +15,13 @@ import logging
 from collections.abc import Generator
 from typing import Any, Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.common.wall_clock import elapsed_us
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes.codes import REGISTER
 from crdtmem.crdt.entries import Entry, as_siblings
 from crdtmem.crdt.policy import AUDIT_SPACE
 from crdtmem.crdt.slices import sliced
+from crdtmem.crdt.units import DAY_US
 from crdtmem.errors import CrdtmemError
 from crdtmem.memory.memory import Memory
 from crdtmem.node.access.key_records import commit_as_node

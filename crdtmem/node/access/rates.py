@@ -13,8 +13,8 @@ from __future__ import annotations
 from typing import Any
 
 from crdtmem.api.wire.framing import encode_body
-from crdtmem.common.units import SECOND_US
 from crdtmem.crdt.codec import Frozen
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.errors import Overloaded
 from crdtmem.replica.transaction import Operation, PutRun, Transaction
 

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from crdtmem.common.units import DAY_US
 from crdtmem.crdt.policy import SYSTEM_SPACE
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.units import DAY_US
 from crdtmem.node.access.grant import Grant
 from crdtmem.node.access.key_records import MOST_KEYS
 

@@ -16,12 +16,12 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
-from crdtmem.common.units import HOUR_US
 from crdtmem.crdt.batch import REMOVED, Segment, SpaceName, decode_batch
 from crdtmem.crdt.datatypes import DATATYPES_BY_CODE, NESTED
 from crdtmem.crdt.streams.fields import CUTS, EVENT, GROUP
 from crdtmem.crdt.subjects import is_by_erasure
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
+from crdtmem.crdt.units import HOUR_US
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.membership.members import replica_text
 from crdtmem.memory.memory import Memory

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.node.health.alarms import CRITICAL, WARNING, Finding
 from crdtmem.node.secret_files import ring_path, world_access_error
 from crdtmem.runtime.shelf import DiskShelf

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from html import escape
 from typing import Final
 
-from crdtmem.common.units import SECOND_US
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.testing.world.event_heap import EPOCH_US
 from crdtmem.testing.world.trace import Record
 

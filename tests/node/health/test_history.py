@@ -13,7 +13,7 @@ from click.testing import CliRunner
 from crdtmem import ConfigError
 from crdtmem.api.history_text import history_rows, period_text
 from crdtmem.cli import _root
-from crdtmem.common.units import DAY_US
+from crdtmem.crdt.units import DAY_US
 from crdtmem.history.announcements import Announcement, HistoryRecord
 from crdtmem.history.gaps import SnapshotGap
 from crdtmem.node import gap_record

@@ -49,7 +49,6 @@ import pydantic_core
 from aiohttp import web
 from pydantic import AfterValidator, BaseModel, Field, ValidationError
 
-from crdtmem.common.units import SECOND_US
 from crdtmem.common.wall_clock import elapsed_us, now_us
 from crdtmem.crdt.codec import Frozen, thaw
 from crdtmem.crdt.datatypes.stream import StreamType
@@ -57,6 +56,7 @@ from crdtmem.crdt.entries import parse_dot
 from crdtmem.crdt.streams.event import PART_OF, Event, EventsRead
 from crdtmem.crdt.streams.lifetime import ends_at_us, has_live_fork, sources_of
 from crdtmem.crdt.streams.rules import check_and_mask
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.crdt.version_vector import Context, complete_text
 from crdtmem.errors import (
     CrdtmemError,
