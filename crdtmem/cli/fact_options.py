@@ -13,7 +13,7 @@ from typing import Any, Final
 import click
 
 from crdtmem.api.facts import Fact, Facts, Found
-from crdtmem.api.facts.fact import began_us, until
+from crdtmem.api.facts.fact import began_us, period
 from crdtmem.api.transfer.export import value_of_json
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
 from crdtmem.cli.durations import Duration
@@ -219,8 +219,8 @@ def show_facts(
 
 
 def marked_text(fact: Fact) -> str:
-    """Return the text of a fact, with its kind, its end and what verdicts say against it."""
-    ended = until(fact) and f" [{until(fact).removeprefix(', ')}]"
+    """Return the text of a fact, with its kind, its period and what verdicts say against it."""
+    ended = period(fact) and f" [{period(fact).removeprefix(', ')}]"
     against = "".join([f" [contradicted by: {claim}]" for claim in fact.rivals.values()])
     kind = fact.kind and f" [{fact.kind}]"
     return f"{fact}{kind}{ended}{' [outdated]' if fact.replaced_by else against}"

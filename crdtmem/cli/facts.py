@@ -24,6 +24,7 @@ from crdtmem.api.facts import (
     missing,
 )
 from crdtmem.api.facts.deletion import total_of
+from crdtmem.api.facts.fact import period
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.cli.base import ask, find_space, node_options, write_options
@@ -223,7 +224,7 @@ def _show(fact: Fact) -> None:
 
 def _row(claim: Claim) -> list[str]:
     time, trust = local_time(claim.recorded_at_us), str(claim.trust)
-    return [str(claim), claim.author or "-", claim.region, time, trust, claim.dot]
+    return [f"{claim}{period(claim)}", claim.author or "-", claim.region, time, trust, claim.dot]
 
 
 # ------------------------------------------------------------------ commands

@@ -9,7 +9,8 @@ Any other write is a *statement*, whose author may know nothing of the fact.
 * A statement that repeats a value lasts at least as long as the claims that it replaces.
 * A statement that repeats a claim and adds persons leaves the claim with the fewest.
 * A claim that is written before its ``valid_at`` is *upcoming* until then. It stays beside the
-  claims about other times, and readers put it in their place once it has begun.
+  claims about other times, and readers put it in their place once it has begun. If it
+  ends before them, they return.
 
 A turn's source only names its speaker, and its date is that of its message, so turns are revisions.
 """
@@ -91,13 +92,21 @@ def _since_us(entry: Entry) -> int:
 
 
 def overtaken(claims: Sequence[Entry], now_us: int) -> list[Entry]:
-    """Return the claims that one which was upcoming, and has their trust, has replaced by now."""
-    begun = [one for one in claims if is_upcoming(one) and not is_upcoming(one, now_us)]
-    return [
-        old
-        for old in claims
-        if any(_since_us(old) < _since_us(new) and old[2].trust <= new[2].trust for new in begun)
-    ]
+    """Return the claims whose time is over by now, since one was upcoming and has begun.
+
+    Either that claim has replaced them, or it has ended and an earlier one holds again. No claim
+    gives way to one of lower trust.
+    """
+    over: set[int] = set()
+    for new in [one for one in claims if is_upcoming(one) and not is_upcoming(one, now_us)]:
+        end_us = lifetime(new[1].get("invalid_at_us"))
+        for old in [one for one in claims if _since_us(one) < _since_us(new)]:
+            outlasts = end_us <= now_us and end_us < lifetime(old[1].get("invalid_at_us"))
+            if outlasts and old[2].trust >= new[2].trust:
+                over.add(new[0])
+            elif old[2].trust <= new[2].trust:
+                over.add(old[0])
+    return [one for one in claims if one[0] in over]
 
 
 def current_claims(claims: Sequence[Entry], now_us: int) -> tuple[Entry, ...]:
@@ -112,15 +121,17 @@ def current_claims(claims: Sequence[Entry], now_us: int) -> tuple[Entry, ...]:
 def of_other_times(claim: _Claim, live: list[Entry], now_us: int, *, revises: bool) -> list[Entry]:
     """Return the claims that stay beside a new one, because either of the two is upcoming.
 
-    A revision still replaces the claim that it corrects: the shown one, if that is upcoming or only
-    gets another date.
+    A revision still replaces the claim that it corrects: the shown one, if that only gets another
+    date, or is upcoming and the only one.
     """
     begin_us, current = claim.get("valid_at_us", 0), current_claims(live, now_us)
 
     def stays(held: Entry) -> bool:
+        is_redated = revises and has_same_value(claim, held[1])
         if is_upcoming(held, now_us):
-            return _since_us(held) != begin_us and not (revises and held in current)
-        return begin_us > now_us and not (revises and has_same_value(claim, held[1]))
+            is_corrected = is_redated or (revises and len(current) == len(live))
+            return _since_us(held) != begin_us and not (is_corrected and held in current)
+        return begin_us > now_us and not is_redated
 
     return [*filter(stays, live)]
 

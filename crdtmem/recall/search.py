@@ -111,8 +111,9 @@ class _ExpiryReader(SpaceReader):
         entries = super().live(slot)
         for entry in entries:
             self._validity.note_expiry(entry[2].expires_at_us)
-            if is_upcoming(entry, self.now_us):
-                self._validity.note_expiry(entry[1]["valid_at_us"])
+            for name in ("valid_at_us", "invalid_at_us") if is_upcoming(entry) else ():
+                if entry[1].get(name, 0) > self.now_us:
+                    self._validity.note_expiry(entry[1][name])
         return entries
 
 

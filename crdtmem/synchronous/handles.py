@@ -1102,7 +1102,8 @@ class SyncFacts(SyncFactsRead):
         """Set the only object of a subject and predicate: ``set("alice", "lives_in", "Rome")``.
 
         The new object replaces the former one once its ``valid_at`` has come, unless that is
-        earlier. Further fields are those of ``Said``.
+        earlier. ``None`` with a ``valid_at`` in the future calls off the object that would begin
+        then. Further fields are those of ``Said``.
         """
 
     def update(
@@ -1121,6 +1122,9 @@ class SyncFacts(SyncFactsRead):
 
         A corrected fact still replaces older facts, and stays replaced by newer ones; the result's
         ``reason`` names them. Its other verdicts end if its words change.
+
+        If the fact has an upcoming value, a new ``valid_at`` needs the ``object`` or ``text`` that
+        it is meant for.
 
         The fact keeps its id, so a later ``add`` of the new sentence creates a second fact; use a
         ``key`` to avoid that. A concurrent ``add`` of the old sentence makes the fact contested.

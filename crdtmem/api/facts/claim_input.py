@@ -81,6 +81,9 @@ class Said(TypedDict, total=False):
     """``"always"`` marks a fact for every prompt, ``"wish"`` a preference; ``""`` unmarks it."""
 
 
+EXPIRATION: Final = "expiration_date"
+"""The name of a memory's last day in its metadata, written as ``2030-01-31``, for mem0's routes."""
+
 _NAMES: Final = frozenset(Said.__annotations__)
 
 

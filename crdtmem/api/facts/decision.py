@@ -136,7 +136,8 @@ def repeated_claims(fact: Fact, claim: Mapping[str, Any]) -> list[Claim]:
     known = [held for held in (fact, *others) if repeats(claim, held.as_value())]
     if "valid_at_us" in claim:
         return known
-    begun = [held for held in fact._all_claims if not is_ahead(held, claim.get("created_at_us", 0))]
+    competing = fact._all_claims if fact.contested else (fact,)
+    begun = [held for held in competing if not is_ahead(held, claim.get("created_at_us", 0))]
     last_us = max(filter(None, [held.valid_at_us for held in begun]), default=None)
     dates = (last_us, None) if fact.contested else (last_us,)
     return [held for held in known if held.valid_at_us in dates]

@@ -52,9 +52,14 @@ def is_ahead(claim: Claim, now_us: int = 0) -> bool:
 
 
 def later_claims(fact: Fact) -> list[Claim]:
-    """Return the claims that will replace the shown one when they begin, the next one first."""
+    """Return the claims that replace the shown one in their time, also if that is over."""
     later = [one for one in fact.claims if is_ahead(one, fact.valid_at_us or fact.recorded_at_us)]
     return sorted([one for one in later if one.trust >= fact.trust], key=by_beginning)
+
+
+def period(claim: Claim) -> str:
+    """Return ``until``, after the beginning of a claim that was written ahead of it."""
+    return (f", from {as_text(began_us(claim))[:10]}" if is_ahead(claim) else "") + until(claim)
 
 
 def until(claim: Claim, offset_us: int = 0) -> str:
@@ -144,8 +149,8 @@ class Claim(Tabular):
         return {"fact": str(self), "user": self.user or "", **origin}
 
     def _times(self) -> str:
-        """Return when the claim was written, and until when it holds."""
-        return as_text(self.recorded_at_us)[:16] + until(self)
+        """Return when the claim was written, and when it holds."""
+        return as_text(self.recorded_at_us)[:16] + period(self)
 
     def as_value(self) -> dict[str, Any]:
         """Return the claim as a plain dict, without empty fields."""

@@ -65,7 +65,9 @@ class Wording:
             notes[0] += ", outdated"
         changes = filter(str, changes_of(fact).values())
         notes += ["now: {} ({})".format(*self._cited(one)) for one in changes]
-        notes += ["later: {}, {}".format(*self._cited(one)) for one in later_claims(fact)[:1]]
+        for one in later_claims(fact)[:MOST_QUOTED]:
+            word = "later" if one.invalid_at_us is None else "except"
+            notes.append("{}: {}, {}".format(word, *self._cited(one)))
         notes += ["contradicted by: {}, {}".format(*self._cited(rival)) for rival in rivals]
         notes += [f"before: {quoted_note(str(one))}, {self._provenance(one)}" for one in before]
         return one_line("; ".join(notes)) + _part_note(fact)

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
+from crdtmem.api.undo.claims import ClaimHistory
 from crdtmem.api.undo.places import FieldHistory, UndoContext, refusal, rewritten
 from crdtmem.api.undo.topics import TopicHistory
 from crdtmem.api.undo.writes import (
@@ -97,8 +98,8 @@ def _plan_claims(claims: FieldHistory, place: Place, by: UndoContext, plan: Undo
         step = restatement(place, CLAIM, entry.value, options)
         plan.steps.append(UndoStep(step, min(entry.trust, by.trust)))
     # An equal claim of another author is not replaced.
-    if written:
-        plan.removals.append(UndoStep(retraction(place, map(dot_of, written)), by.trust))
+    if gone := written + (claims.outlived(by.now_us) if isinstance(claims, ClaimHistory) else []):
+        plan.removals.append(UndoStep(retraction(place, map(dot_of, gone)), by.trust))
     plan.undone.append(CLAIM)
     return bool(back) or len(written) < len(claims.live)
 

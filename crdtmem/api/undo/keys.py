@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from crdtmem.api.backend import Backend
 from crdtmem.api.past_prolongations import read_prolongations
+from crdtmem.api.undo.claims import ClaimHistory
 from crdtmem.api.undo.copies import as_merge_of_adds, leave_out_copies
 from crdtmem.api.undo.counters import CounterHistory
 from crdtmem.api.undo.facts import as_caused, plan_fact
@@ -215,7 +216,8 @@ class KeyPlanner:
                 claims = self._fields.setdefault(place, {CLAIM: TopicHistory(self._writes)})[CLAIM]
                 assert isinstance(claims, TopicHistory)
                 claims.note_undo(version)
-            held = self._fields.setdefault(place, {}).setdefault(name, FieldHistory(self._writes))
+            history = ClaimHistory if isinstance(kind, FactType) and name == CLAIM else FieldHistory
+            held = self._fields.setdefault(place, {}).setdefault(name, history(self._writes))
             if isinstance(kind, FactType):
                 version = as_caused(version, self._fields[place], self._writes)
             if place.datatype == LogType.code and _may_restore(version) and not version.removed:

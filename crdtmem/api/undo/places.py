@@ -262,7 +262,7 @@ class FieldHistory:
     def to_restore(self, now_us: int) -> list[Version]:
         """Return the unexpired entries that the author superseded and the undo must write again.
 
-        The list is empty if another author has written the field since; ``changed_by`` is then set.
+        It lacks those that a later write of another author would have replaced: see ``changed_by``.
         """
         back = [
             entry
@@ -274,9 +274,13 @@ class FieldHistory:
             if entry.dot not in self._hidden and any(
                 entry.order > self._hidden_since.get(one.dot, entry.order) for one in back
             ):
-                self.changed_by = entry.author
-                return []
+                if len(left := [one for one in back if self._leaves(entry, one)]) < len(back):
+                    self.changed_by, back = entry.author, left
         return back
+
+    def _leaves(self, later: Version, earlier: Version) -> bool:
+        """Return whether a write would have left an earlier entry in the field."""
+        return False
 
     def observed(self) -> frozenset[int]:
         """Return the dots of all entries that are there now."""

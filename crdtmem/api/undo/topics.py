@@ -15,7 +15,8 @@ from collections import deque
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from crdtmem.api.undo.places import FieldHistory, UndoContext
+from crdtmem.api.undo.claims import ClaimHistory
+from crdtmem.api.undo.places import UndoContext
 from crdtmem.api.undo.writes import AuthorWrites, origin_of, same_value, writes_undone_by
 from crdtmem.api.versions import Version
 from crdtmem.crdt.facts.findings import FINDING, SETTLED, finder_in, ids_in, mark_in
@@ -24,7 +25,7 @@ _MOST_REPLACED: Final = 10_000
 """How many of the claims that other agents have written and replaced are kept for the replay."""
 
 
-class TopicHistory(FieldHistory):
+class TopicHistory(ClaimHistory):
     """The claims of a fact in a team's space. Call ``conclude`` after the last version."""
 
     def __init__(self, writes: AuthorWrites) -> None:

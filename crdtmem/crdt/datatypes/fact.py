@@ -47,8 +47,10 @@ from crdtmem.crdt.facts.fact_ids import is_id_of_statement, is_same_statement, n
 from crdtmem.crdt.facts.moves import first_dot, first_position, is_of_move, without_pending
 from crdtmem.crdt.facts.turns import CUT, MESSAGE, SPEAKERS
 from crdtmem.crdt.facts.verdicts import (
+    BEGINS,
     COMPATIBLE,
     CONFLICTS,
+    EARLY,
     FIELD_PREFIX,
     FORMER,
     JUDGED,
@@ -516,6 +518,8 @@ def _stored_verdicts(place: FieldSlots, reader: Reader) -> list[dict[str, Any]]:
                 "trust": stamp.trust, "recorded_at_us": stamp.recorded_us, "order": order,
                 "dot": str(unpack_dot(dot)),
             }  # fmt: skip
+            if type(begin_us := stamp.metadata.get(BEGINS)) is int and begin_us > stamp.recorded_us:
+                found[other, order, dot >> SEQUENCE_BITS][EARLY] = True
     return list(found.values())
 
 

@@ -15,7 +15,9 @@ holds: ``same``, ``conflicts`` and ``compatible`` were said of the words. An ``a
 begins another statement.
 
 A replacement outlasts the newer fact: deleting "3 mg" does not make "10 mg" true again. The older
-fact's entry is then an *ending*, and holds without its twin until it is removed.
+fact's entry is then an *ending*, and holds without its twin until it is removed. A replacement that
+was stored before the newer fact began is *early*, and becomes no ending: the fact may have been
+called off. So a deletion after that beginning first states the replacement again.
 
 The verdict ``conflicts`` is stored as two equal siblings. So every index of places with siblings
 finds it, also in a packed table.
@@ -46,6 +48,12 @@ FORMER: Final = "former"
 
 UPCOMING: Final = "upcoming"
 """Marks the first stored verdict of a fact that has not begun, and so replaces no other yet."""
+
+BEGINS: Final = "$begins"
+"""The metadata of a replacement with the ``valid_at`` of a newer fact that was written ahead."""
+
+EARLY: Final = "early"
+"""Marks a stored verdict that was written before the time in its ``BEGINS``."""
 
 WORDINGS: Final = "$wordings"
 """The metadata of a corrected claim with the digests of its former wordings, the latest first."""
@@ -318,7 +326,8 @@ class Rulings:
             mine = self._wordings(key)
             on_pair = [one for one in stored if one["fact_id"] == other_key and one["own"] in mine]
             last = max(on_pair, key=lambda one: (-mine.index(one["own"]), _rank(one)), default=None)
-            if last and _is_replacement(last) and last["trust"] >= own["trust"]:
+            has_begun = any(_is_replacement(one) and EARLY not in one for one in on_pair)
+            if last and has_begun and _is_replacement(last) and last["trust"] >= own["trust"]:
                 endings += [_as_ending(last)] if self._has_lost_other(last) else []
         return tuple(endings)
 
@@ -372,6 +381,15 @@ class Rulings:
                 holds = bool(own) and trust <= one["trust"]
                 kept.append(Replacement(one["fact_id"], older, *said, holds))
         return kept
+
+    def early(self, key: str, trust: int) -> list[Replacement]:
+        """Return the early replacements by a fact that an author of some trust can state again."""
+        older = {one["fact_id"] for one in (self.fact(key) or {}).get(JUDGED, ()) if EARLY in one}
+        return [
+            Replacement(key, one["fact_id"], one["judge"], one["version"], False, False)
+            for one in self._rulings(key, REPLACES)
+            if one["fact_id"] in older and one["claim"]["trust"] <= trust
+        ]
 
     def lapsed(self, key: str) -> list[str]:
         """Return the facts on which a fact's verdicts have lapsed, once it has no room for more.

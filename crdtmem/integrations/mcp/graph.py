@@ -19,6 +19,7 @@ from itertools import product
 from typing import Any, Final, TypedDict
 
 from crdtmem.api.facts import Fact, Facts, Remembered
+from crdtmem.api.facts.claim_input import Said
 from crdtmem.api.facts.graph_keys import (
     ENTITY,
     OBSERVATION,
@@ -212,9 +213,13 @@ class KnowledgeGraph:
                     f"memory {fact_id} is a relation of the knowledge graph",
                     hint="use delete_relations and create_relations",
                 )
+            said: Said = {"text": text}
+            if fact.object is not None:
+                # An object stays only with its own words.
+                said["object"] = {str(one): one.object for one in fact._all_claims}.get(text)
             if fact.rivals:
-                return await self.facts().resolve(fact_id, text=text)
-            return await self.facts().update(fact_id, text=text)
+                return await self.facts().resolve(fact_id, **said)
+            return await self.facts().update(fact_id, **said)
 
     async def _replace_observation(self, fact: Fact, text: str) -> Remembered:
         """Put an observation in the place of another; its key, and so its id, follow its text."""

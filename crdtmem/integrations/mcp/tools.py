@@ -21,9 +21,10 @@ from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from crdtmem.api.choices import Choice
 from crdtmem.api.facts import Claim, Fact, Facts, Remembered
-from crdtmem.api.facts.fact import began_us, is_ahead, later_claims
+from crdtmem.api.facts.fact import is_ahead, later_claims
 from crdtmem.api.facts.graph_keys import OBSERVATION
 from crdtmem.api.facts.hits import Recalled
+from crdtmem.api.facts.lines import MOST_QUOTED
 from crdtmem.api.facts.outdated_turns import changes_of, with_changes
 from crdtmem.api.facts.reader import note_on_gaps
 from crdtmem.api.facts.tokens import about_tokens
@@ -311,13 +312,12 @@ def _shown(fact: Fact) -> dict[str, Any]:
             }
             for claim in conflict.claims
         ]
-    if is_ahead(fact):
-        shown["true_from"] = as_text(began_us(fact))
-    for claim in later_claims(fact)[:1]:
-        text = _claim_text(claim, is_observation=is_observation)
-        shown["later"] = [{"text": text, "true_from": as_text(began_us(claim))}]
-    if fact.invalid_at_us is not None:
-        shown["true_until"] = as_text(fact.invalid_at_us)
+    if later := later_claims(fact)[:MOST_QUOTED]:
+        shown["later"] = [
+            {"text": _claim_text(one, is_observation=is_observation), **_period(one)}
+            for one in later
+        ]
+    shown |= _period(fact)
     if fact.replaced_by:
         shown["replaced_by"] = [*fact.replaced_by]
     if changes := [one for one in changes_of(fact).values() if str(one)]:
@@ -325,6 +325,12 @@ def _shown(fact: Fact) -> dict[str, Any]:
     if fact.kind:
         shown["kind"] = fact.kind
     return shown
+
+
+def _period(claim: Claim) -> dict[str, str]:
+    """Return the end of a claim, and its beginning if it was written ahead of that."""
+    times = {"true_from": is_ahead(claim) and claim.valid_at_us, "true_until": claim.invalid_at_us}
+    return {name: as_text(time_us) for name, time_us in times.items() if time_us}
 
 
 def _claim_text(claim: Claim, *, is_observation: bool) -> str:

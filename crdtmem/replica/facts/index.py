@@ -217,17 +217,17 @@ class FactQuery:
             others, by_source = replace(self, where=rest)._compiled()
             return partial(_says, normalised(sentence), others), by_source
         test = compile_filter(thaw(dict(self.where)), is_known, _NAMES)
-        if not names.isdisjoint(STAMPED):
-            by_source = "source" in names
+        by_source, by_finding = "source" in names, not names.isdisjoint(STAMPED)
+        by_value = not names.isdisjoint({"text", "object"})
 
-            def test_claims(look: Lookup) -> bool:
-                own = look(BY_FINDING) or (by_source and look(BY_SOURCE))
-                return any(map(test, own)) if own else test(look)
+        def test_claims(look: Lookup) -> bool:
+            own = (by_finding and look(BY_FINDING)) or (by_source and look(BY_SOURCE))
+            if own and by_value and not (look("contested") or look(BY_FINDING)):
+                # A value of another time is not the fact's value.
+                own = [one for one in own if one("valid_at_us") == look("valid_at_us")]
+            return any(map(test, own)) if own else test(look)
 
-            return test_claims, by_source
-        if "source" not in names:
-            return test, False
-        return lambda look: any(map(test, own)) if (own := look(BY_SOURCE)) else test(look), True
+        return test_claims if by_source or by_finding else test, by_source
 
     def claims_in(self, matches: Iterable[Mapping[str, Any]]) -> Iterator[tuple[str, list[str]]]:
         """Yield the id of each match with the dots of its matching claims, if sources count."""

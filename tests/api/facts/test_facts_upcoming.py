@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from crdtmem import AgentMemory
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.errors import InvalidValue
@@ -131,10 +132,123 @@ def test_update_corrects_a_date_but_leaves_the_present_value_for_another_one() -
     assert (shown(ann), homes(ann.fact())) == (("Rome", False), ["Oslo", "Rome"])
 
 
-def test_retraction_for_the_future_is_refused(ann: Ann) -> None:
+def test_retraction_calls_off_only_the_value_of_its_time(ann: Ann) -> None:
+    ann.lives("Lima", valid_at=at(6))
     with pytest.raises(InvalidValue, match="in the future"):
         ann.lives(None, valid_at=at(1))
-    assert homes(ann.fact()) == ["Oslo", "Rome"]
+    assert ann.lives(None, valid_at=at(2)).action == "update"
+    assert homes(ann.fact()) == ["Lima", "Rome"]
+    ann.lives("Paris")
+    ann.wait(3)
+    assert shown(ann) == ("Paris", False)
+
+
+def test_sentence_under_a_key_is_called_off() -> None:
+    ann = Ann()
+    ann.add("Ann lives in Oslo.", key="home", valid_at=at(2))
+    assert finish(ann.by().add(key="home", valid_at=at(2))).action == "delete"
+    assert ann.count() == 0
+
+
+@pytest.mark.parametrize(("hours", "before"), [(5, "Rome"), (1, "Oslo"), (-1, "Oslo")])
+def test_update_moves_the_upcoming_value_that_it_names(ann: Ann, hours: int, before: str) -> None:
+    home = ann.lives("Oslo", valid_at=at(2), confidence=0.5).id
+    with pytest.raises(InvalidValue, match="several times"):
+        finish(ann.by().update(home, valid_at=at(hours)))
+    finish(ann.by().update(home, object="Oslo", valid_at=at(hours)))
+    assert homes(ann.fact()).count("Oslo") == 1
+    ann.wait(3)
+    assert shown(ann) == (before, False)
+    ann.wait(3)
+    assert (shown(ann), ann.fact().confidence) == (("Oslo", False), 0.5)
+
+
+def test_update_moves_the_second_of_two_upcoming_values() -> None:
+    ann = Ann()
+    ann.lives("Oslo", valid_at=at(2))
+    finish(ann.by().update(ann.lives("Lima", valid_at=at(4)).id, object="Lima", valid_at=at(6)))
+    dates = {one.object: one.valid_at_us for one in ann.fact().claims}
+    assert (homes(ann.fact()), dates) == (["Lima", "Oslo"], {"Oslo": at(2), "Lima": at(6)})
+
+
+def test_update_refuses_a_value_that_has_two_times(ann: Ann) -> None:
+    home = ann.lives("Rome", valid_at=at(4)).id
+    with pytest.raises(InvalidValue, match="several times"):
+        finish(ann.by().update(home, object="Rome", valid_at=at(6)))
+
+
+@pytest.mark.parametrize(
+    ("where", "left"),
+    [({"object": "Rome"}, ["Oslo"]), ({"source": None, "object": "Rome"}, ["Oslo"]), ({}, [])],
+)
+def test_deletion_takes_an_upcoming_value_only_if_it_matches(
+    ann: Ann, where: dict[str, Any], left: list[str]
+) -> None:
+    done = asyncio.run(ann.by().delete_all(where={"predicate": "lives in", **where}))
+    assert [home for fact in finish(ann.by().get_all()) for home in homes(fact)] == left
+    assert done.kept == len(left)
+
+
+def test_filter_by_source_finds_an_upcoming_claim_but_not_its_value() -> None:
+    ann = Ann()
+    ann.lives("Rome", source="crm")
+    ann.lives("Oslo", source="hr", valid_at=at(2))
+    assert [ann.count(source="hr"), ann.count(source="hr", object="Oslo")] == [1, 0]
+    assert ann.count(source="crm", object="Rome") == 1
+    assert (ann.drop("hr"), homes(ann.fact())) == ((0, 1), ["Rome"])
+
+
+def test_upcoming_value_overwrites_no_metadata() -> None:
+    ann = Ann()
+    home = ann.lives("Rome", metadata={"zip": "00100"}).id
+    later = {"valid_at": at(2), "metadata": {"zip": "0150"}}
+    with pytest.raises(InvalidValue, match="'zip'"):
+        ann.lives("Oslo", **later)
+    with pytest.raises(InvalidValue, match="'zip'"):
+        finish(ann.by().update(home, object="Oslo", **later))
+    ann.lives("Oslo", valid_at=at(2), metadata={"zip": "00100", "next zip": "0150"})
+    assert ann.fact().metadata == {"zip": "00100", "next zip": "0150"}
+
+
+@pytest.mark.parametrize(("end", "home"), [(None, "Rome"), (9, "Rome"), (3, "Oslo")])
+def test_former_value_returns_if_it_outlasts_a_temporary_one(end: int | None, home: str) -> None:
+    ann = Ann()
+    ann.lives("Rome", invalid_at=end and at(end))
+    ann.lives("Oslo", valid_at=at(2), invalid_at=at(4))
+    ann.wait(3)
+    assert shown(ann) == ("Oslo", False)
+    assert ", from 2027-01-15, until 2027-01-15" in ann.fact().describe()
+    ann.wait(2)
+    assert shown(ann) == (home, False)
+    ann.lives("Oslo")
+    assert shown(ann) == ("Oslo", False)
+
+
+@pytest.mark.parametrize(("hours", "is_outdated"), [(1, False), (3, True)])
+@pytest.mark.parametrize("going", ["retracted", "expired"])
+def test_replacement_outlasts_its_fact_only_if_that_had_begun(
+    going: str, hours: int, is_outdated: bool
+) -> None:
+    ann, said = Ann(), {"ttl_ms": hours * HOUR_MS} if going == "expired" else {}
+    rome, oslo = ann.add("Ann lives in Rome.").id, ann.lives("Oslo", valid_at=at(2), **said).id
+    finish(ann.by().relate(oslo, "replaces", rome))
+    ann.wait(hours)
+    if going == "retracted":
+        ann.lives(None)
+    ann.wait(3)
+    assert bool(ann.fact().replaced_by) == is_outdated
+
+
+def test_deletion_that_is_concurrent_with_an_early_replacement_outdates_nothing() -> None:
+    ann, other = Ann(1), Ann(2)
+    rome, oslo = ann.add("Ann lives in Rome.").id, ann.add("Ann lives in Oslo.", valid_at=at(2)).id
+    other.memory.hear(ann.memory)
+    finish(ann.by().relate(oslo, "replaces", rome))
+    asyncio.run(other.by().delete(oslo))
+    ann.memory.hear(other.memory)
+    for _ in range(2):
+        assert not ann.fact().replaced_by
+        ann.wait(3)
 
 
 @pytest.mark.parametrize(("hours", "is_outdated"), [(1, False), (3, True)])
@@ -218,3 +332,106 @@ def test_import_of_an_export_has_the_same_values(
     assert holding(copy.get_all()) == [home]
     regions.advance(61_000)
     assert holding(copy.get_all()) == ["Oslo"]
+
+
+def timeline(facts: Any) -> tuple[str, list[str]]:
+    """Return Ann's home, which must not be contested, and the homes of all its claims."""
+    (fact,) = facts.get_all()
+    assert not fact.contested
+    return fact.object, homes(fact)
+
+
+def play(regions: Regions, story: str) -> Any:
+    """Set homes such as ``bot:Oslo@2``, which begins in two minutes; ``+`` lets three pass."""
+    memory = regions.sync("eu")
+    start_us = memory.now_us()
+    for word in story.split():
+        if word == "+":
+            regions.advance(180_000)
+            continue
+        author, _, said = word.rpartition(":")
+        home, _, minutes = said.partition("@")
+        facts = memory.session(author=author or "ada").space("crm").facts.of(user="ann")
+        begin_us = start_us + int(minutes) * 60_000_000 if minutes else None
+        facts.set("Ann", "lives in", home, valid_at=begin_us)
+    return memory.space("crm").facts.of(user="ann")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("story", "home", "claims"),
+    [
+        ("Rome bot:Bad Oslo@2", "Rome", "Oslo Rome"),
+        ("Rome bot:Bad Oslo@2 +", "Oslo", "Oslo"),
+        ("Rome Oslo@2 bot:Bad@2 Milan", "Milan", "Milan Oslo"),
+        ("Rome Oslo@2 bot:Bad@2 +", "Oslo", "Oslo"),
+        ("Rome Oslo@2 + bot:Bad", "Oslo", "Oslo"),
+        ("Rome Oslo@2 + bot:Bad@9", "Oslo", "Oslo"),
+        ("Rome bot:Bad@2 + Lima@9", "Rome", "Lima Rome"),
+        ("Rome bot:Bad@2 + Lima@9 Milan", "Milan", "Lima Milan"),
+        ("Rome bot:Bad@2 + Milan", "Milan", "Milan"),
+        ("Rome Oslo@2 bot:Bad Milan", "Milan", "Milan Oslo"),
+    ],
+)
+def test_undo_restores_the_value_of_each_time(
+    regions: Regions, story: str, home: str, claims: str
+) -> None:
+    since_us = regions["eu"].now_us()
+    facts = play(regions, story)
+    for _ in range(2):
+        list(regions.sync("eu").undo(author="bot", since=since_us))
+        assert timeline(facts) == (home, claims.split())
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("wait_ms", "is_outdated"), [(0, False), (61_000, True)])
+def test_forgotten_replacement_outdates_only_if_it_had_begun(
+    regions: Regions, wait_ms: int, is_outdated: bool
+) -> None:
+    facts = regions.sync("eu").space("crm").facts.of(user="ann")
+    move(facts, regions["eu"].now_us() + 60_000_000, by_verdict=True)
+    regions.advance(wait_ms)
+    (oslo,) = facts.search("Oslo")
+    AgentMemory(regions.shared("eu"), space="crm").of("ann").forget(oslo.id)
+    regions.advance(61_000)
+    assert [bool(fact.replaced_by) for fact in facts.get_all()] == [is_outdated]
+
+
+@pytest.mark.slow
+def test_recall_and_prompts_follow_the_end_of_a_temporary_value(regions: Regions) -> None:
+    facts, now_us = play(regions, "Rome"), regions["eu"].now_us()
+    facts.set("Ann", "lives in", "Oslo", valid_at=now_us + 10**7, invalid_at=now_us + 10**8)
+    for home in ("Rome", "Oslo", "Rome"):
+        assert [hit.fact.object for hit in facts.recall("Ann lives in").hits] == [home]
+        assert ("except: Ann lives in Oslo" in facts.prompt("Ann lives in").text) == (
+            home == "Rome"
+        )
+        regions.advance(60_000)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("writers", [("eu", "eu"), ("eu", "us")])
+def test_later_export_replaces_the_earlier_import(tmp_path: Path, writers: tuple[str, str]) -> None:
+    with Regions("eu", "us") as regions:
+        memory, later_us = regions.sync("eu"), regions["eu"].now_us() + HOUR_US
+        copy = memory.space("copy").facts.of(user="ann")
+        for number, home in enumerate(["Rome", "Oslo", "Milan", "Lima", "Bern"]):
+            facts = regions.sync(writers[number // 2 % 2]).space("crm").facts.of(user="ann")
+            facts.set("Ann", "lives in", home, valid_at=later_us if number % 2 else None)
+            regions.converge()
+            lines = [json.dumps(line) for line in memory.export() if line["space"] == ["crm"]]
+            path = tmp_path / f"{home}.jsonl"
+            path.write_text("\n".join(lines).replace('"crm"', '"copy"'))
+            regions.run(import_events(regions["eu"], read_events(path), ("copy",)))
+            assert timeline(copy) == timeline(facts)
+
+
+@pytest.mark.slow
+def test_imported_present_value_leaves_an_upcoming_one(regions: Regions, tmp_path: Path) -> None:
+    memory, path = regions.sync("eu"), tmp_path / "all.jsonl"
+    play(regions, "Rome")
+    path.write_text("\n".join(map(json.dumps, memory.export())).replace('"crm"', '"copy"'))
+    copy = memory.space("copy").facts.of(user="ann")
+    copy.set("Ann", "lives in", "Oslo", valid_at=memory.now_us() + HOUR_US)
+    regions.run(import_events(regions["eu"], read_events(path), ("copy",)))
+    assert timeline(copy) == ("Rome", ["Oslo", "Rome"])

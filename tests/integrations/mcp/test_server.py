@@ -441,6 +441,23 @@ def test_subscriber_is_notified_again_after_node_restarts(tmp_path: Path) -> Non
     run(body)
 
 
+@pytest.mark.parametrize(("text", "home"), [("Al lives in Oslo.", None), ("al city Rome", "Rome")])
+def test_text_that_replaces_a_triple_keeps_no_other_object(
+    tmp_path: Path, text: str, home: str | None
+) -> None:
+    async def body() -> None:
+        url = f"sqlite:///{tmp_path}/agents.db"
+        async with await attach(url) as memory, connected("--node", url) as client:
+            facts = memory.space("memory").facts
+            made = await facts.set("al", "city", "Rome")
+            await result_of(client, "remember", text=text, replaces=made.id)
+            fact = await facts.get(made.id)
+            assert fact is not None
+            assert (str(fact), fact.object) == (text, home)
+
+    run(body)
+
+
 def test_memory_is_corrected_and_forgotten_by_its_id(tmp_path: Path) -> None:
     async def body() -> None:
         async with connected("--node", f"sqlite:///{tmp_path}/agents.db") as client:

@@ -323,6 +323,7 @@ class ImportPlanner:
         """Plan exported records: group the new ones in transactions, and count the known ones."""
         rows = [self._row(event) for event in events]
         await self._wait_for_missing(rows)
+        self._held.note(rows)
         held = await self._read_markers(key for row in rows for key in row.markers)
         group: list[RecordRow] = []
         for number, row in enumerate(rows, 1):

@@ -23,15 +23,13 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 
 from pydantic import AliasChoices, BaseModel, ConfigDict, Field, model_validator
 
+from crdtmem.api.facts.claim_input import EXPIRATION
 from crdtmem.api.facts.messages import Message, message_of
 from crdtmem.crdt.text.timestamps import as_text
 from crdtmem.errors import InvalidValue
 
 SCOPE_NAMES: Final = {"user_id": "user", "agent_id": "agent", "app_id": "session", "run_id": "run"}
 """The scope of facts for each of mem0's entities."""
-
-EXPIRATION: Final = "expiration_date"
-"""The name of a memory's last day in its metadata, written as ``2030-01-31``."""
 
 _PAGE_SIZE: Final = Field(
     ge=1, le=1_000, validation_alias=AliasChoices("page_size", "top_k", "limit")

@@ -162,6 +162,25 @@ def test_expiration_date_ends_a_memory_for_other_readers(tmp_path: Path) -> None
     run(tmp_path, scene)
 
 
+def test_dates_of_other_writers_reach_lists(tmp_path: Path) -> None:
+    async def scene(served: Served) -> None:
+        facts = served.node.memory.space("mem0").facts.of(user="ada")
+        said = {**_memory("The trial is running", user_id="ada"), "expiration_date": "2020-01-31"}
+        (added,) = (await served.good("POST", "/mem0/v3/memories/add/", said))["results"]
+
+        async def listed(name: str) -> list[str | None]:
+            page = await served.good("POST", "/mem0/v3/memories/", {"filters": {"user_id": "ada"}})
+            return [one.get(name) for one in page["results"]]
+
+        for day, wanted in (("2090-06-15", 1), ("2021-01-01", 0), (None, 1)):
+            await facts.update(added["id"], invalid_at=day and f"{day}T12:00:00Z")
+            assert await listed("expiration_date") == [day] * wanted
+        await facts.add("The plan is paid", valid_at="2090-06-15T00:00:00Z")
+        assert await listed("valid_at") == ["2090-06-15T00:00:00+00:00", None]
+
+    run(tmp_path, scene)
+
+
 def test_fact_that_ends_by_itself_is_made_permanent_by_a_null_date(tmp_path: Path) -> None:
     async def scene(served: Served) -> None:
         # Until the next midnight but one: a stored expiration date may have this form.
