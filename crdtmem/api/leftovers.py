@@ -25,12 +25,14 @@ from crdtmem.api.langgraph.threads import TRANSCRIPTS
 from crdtmem.api.langgraph.transcript_parts import PARTS, Transcripts
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, thaw
-from crdtmem.crdt.datatypes.codes import DOCUMENT, MAP, MULTI_VALUE, REGISTER
+from crdtmem.crdt.datatypes.codes import DOCUMENT, FACT, MAP, MULTI_VALUE, REGISTER
 from crdtmem.crdt.datatypes.document import updates_of
+from crdtmem.crdt.datatypes.fact import CLAIM
 from crdtmem.crdt.datatypes.member import parse_field
 from crdtmem.crdt.entries import Entry, Field, FieldSlots, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.own_records import CHANNELS, THREADS
+from crdtmem.crdt.subjects import changed_us
 from crdtmem.replica.frozen_views import FrozenViews
 from crdtmem.replica.read_results import SpaceReader
 
@@ -59,6 +61,22 @@ class Leftovers:
         if self._space[-3:-2] == (CHANNELS,) and key in self._unused_channels():
             return None
         return self._without_unnamed_parts(key, place) if datatype == MAP else place
+
+    def begun_us(self, datatype: int, key: str, place: Any) -> int | None:
+        """Return the time of the oldest entry without which the entries of a key have no meaning.
+
+        These are the updates of a document, the claims of a fact, and the contents of a file.
+        """
+        places = [place] if datatype == DOCUMENT else []
+        if datatype == FACT:
+            places = [place.get(CLAIM)]
+        elif (file := file_of(key)) and datatype in _OF_FILES:
+            records = [thaw(entry[1]) for entry in self._entries(file)]
+            needed = _places_of_file(file, [*filter(is_record, records)])
+            places = [self._views.slot(self._space, *part) for part in needed]
+        slots = [slot for one in places for slot in (one.values() if type(one) is dict else [one])]
+        stamps = [stamp for slot in slots for _, _, stamp in as_siblings(slot)]
+        return min([changed_us(one.metadata, one.physical_us) for one in stamps], default=None)
 
     def _entries(self, key: str, space: SpaceName | None = None) -> tuple[Entry, ...]:
         slot = self._views.slot(space or self._space, REGISTER, key)

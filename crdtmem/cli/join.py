@@ -1,7 +1,7 @@
 """``crdtmem invite`` and ``crdtmem join``: add another machine to the cluster with one line.
 
 ``join`` exchanges the invitation for the key ring, writes the settings, and starts the node. If the
-machine's store already has data, that is copied into the cluster without replacing anything there,
+machine's store already has data, that is copied into the cluster beside what is there,
 and the store is kept as a backup. ``crdtmem leave`` removes the service and the settings.
 """
 
@@ -169,7 +169,9 @@ def join_command(
     it from every folder.
 
     If that store already has memories, they are listed, and after a confirmation copied into the
-    cluster. They replace nothing there, and the former store stays as a backup.
+    cluster. A value that differs from the cluster's becomes a conflict, in which the copy leads
+    even if it is older. Data of persons whom the cluster has erased since is skipped. The former
+    store stays as a backup.
 
     Guide: docs/operation.md.
     """
@@ -408,13 +410,14 @@ def _free_backup_path(store: Path) -> Path:
     return store.with_name(next(free))
 
 
-async def _copy_memories(former: Path, client: Client) -> int:
-    """Copy the memories of the machine's previous store into the cluster, overwriting nothing."""
+async def _copy_memories(former: Path, client: Client) -> dict[str, Any]:
+    """Copy the memories of the machine's previous store into the cluster; return the counts."""
     from crdtmem.api.transfer.copy_memory import copy_memory
     from crdtmem.memory.memory import Memory
 
     async with Memory.open(f"sqlite:///{former}") as memory:
-        return await copy_memory(memory, client, str(former))
+        totals = await copy_memory(memory, client, str(former))
+    return {"copied": totals.events, "skipped": totals.skipped}
 
 
 # ------------------------------------------------------------------ the node
@@ -465,12 +468,12 @@ class _StartedNode:
 
     async def _wait_and_copy(self, waiting: Path | None, timeout_ms: int) -> dict[str, Any]:
         async with await self._ready(timeout_ms) as client:
-            copied = 0 if waiting is None else await _copy_memories(waiting, client)
+            counts = await _copy_memories(waiting, client) if waiting else {"copied": 0}
             members = [row["node"] for row in await client.call("members", ())]
         return {
             "node": f"{self._settings.region}/{self._settings.node_name}",
             "members": members,
-            "copied": copied,
+            **counts,
             "service": None if self._service is None else self._service.shown_by,
             "command": self._command,
         }
@@ -534,6 +537,7 @@ def _summary(told: dict[str, Any]) -> str:
         lines.append(
             f"copied {counted(told['copied'], 'memory')}; the former store is {told['backup']}"
         )
+    lines += [f"{count} skipped: {reason}" for reason, count in told.get("skipped", {}).items()]
     if told["service"]:
         lines.append(f"runs as your service: {told['service']}")
         if sys.platform == "linux":

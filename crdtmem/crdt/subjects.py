@@ -29,7 +29,16 @@ from typing import Any, Final
 
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import pack, plain
-from crdtmem.crdt.entries import ERASES, SUBJECTS, Entry, Field, Metadata, Stamp, ascending
+from crdtmem.crdt.entries import (
+    ERASES,
+    SUBJECTS,
+    Entry,
+    Field,
+    Metadata,
+    Stamp,
+    ascending,
+    written_us,
+)
 from crdtmem.crdt.facts.user_spaces import main_space_of
 from crdtmem.crdt.placement import Placement
 from crdtmem.crdt.text.spelling import composed
@@ -39,7 +48,8 @@ from crdtmem.errors import ConditionFailed, InvalidValue, LimitExceeded, Unknown
 CHANGED_AT_SOURCE: Final = "$changed_us"
 """The metadata of a transaction that copies data of another system: when it changed there.
 
-A replica refuses the transaction if one of its subjects was erased after that time.
+A replica refuses the transaction if one of its subjects was erased after that time. An imported
+record has it in the metadata of its operation.
 """
 
 MADE_FROM: Final = "$made_from"
@@ -301,7 +311,18 @@ def _parts(joined: bytes, size: int) -> frozenset[bytes]:
 def persons_of(entries: Iterable[Entry]) -> frozenset[str]:
     """Return the subjects of some entries."""
     named = [stamp.metadata.get(SUBJECTS, ()) for _, _, stamp in entries]
-    return frozenset([name for names in named for name in names])
+    return frozenset([name for names in named if type(names) is tuple for name in names])
+
+
+def common_persons(entries: Iterable[Entry]) -> frozenset[str]:
+    """Return the subjects that each of one or more entries names."""
+    return frozenset.intersection(*[persons_of([entry]) for entry in entries])
+
+
+def changed_us(metadata: Metadata, time_us: int) -> int:
+    """Return when the data of an entry last changed where it was written first."""
+    copied_us, own_us = metadata.get(CHANGED_AT_SOURCE), written_us(metadata, time_us)
+    return min(copied_us, own_us) if type(copied_us) is int else own_us
 
 
 def with_persons(metadata: Metadata, persons: Collection[str]) -> Metadata:

@@ -138,8 +138,11 @@ def test_erasure_refuses_what_the_previous_release_has_mixed(memory, monkeypatch
         memory.session(about=["alice", "bob"]).space("shop").put("stock", SOLD)
     else:
         EDITS["document" if kind == "document" else "file edit"](of_alice)
-    with pytest.raises(ConditionFailed, match=r"nothing was erased.* in shop"):
+    with pytest.raises(ConditionFailed, match=r"nothing was erased.* in shop") as refusal:
         memory.erase("alice", reason="asked")
+    key = {"value": "stock", "document": "menu", "file": "stock.txt"}[kind]
+    assert refusal.value.details["keys"] == [["shop", key]]
+    assert f"'{key}' in shop" in refusal.value.message
     assert (shop.get("address"), memory.erasures()) == ("Oslo", [])
     shop.put("stock", SOLD)
     shop.document("menu").delete()

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from crdtmem.api.session import MemoryProtocol
 from crdtmem.api.transfer.export import to_json
 from crdtmem.api.transfer.importing.events import ImportEvent
-from crdtmem.api.transfer.importing.writing import import_events
+from crdtmem.api.transfer.importing.writing import ImportTotals, import_events
 from crdtmem.crdt.policy import SYSTEM_SPACE, policy_space
 
 if TYPE_CHECKING:
@@ -23,8 +23,8 @@ _REPLACING: Final = frozenset({"register", "multi_value", "fact", "map"})
 """The datatypes of which a write takes the place of another value, unless it is a sibling."""
 
 
-async def copy_memory(source: Memory, target: MemoryProtocol, path: str) -> int:
-    """Copy all events and records of ``source``, and return their number. Errors name ``path``."""
+async def copy_memory(source: Memory, target: MemoryProtocol, path: str) -> ImportTotals:
+    """Copy all events and records of ``source``, and return the totals. Errors name ``path``."""
     held = set(await target.spaces())
     with TemporaryFile("w+", encoding="ascii") as file:
         async for record in source.export():
@@ -36,4 +36,4 @@ async def copy_memory(source: Memory, target: MemoryProtocol, path: str) -> int:
         file.seek(0)
         lines = enumerate(map(json.loads, file), 1)
         events = (ImportEvent("record", "", path, number, body) for number, body in lines)
-        return (await import_events(target, events, _IMPORTED)).events
+        return await import_events(target, events, _IMPORTED)

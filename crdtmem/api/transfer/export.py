@@ -55,6 +55,7 @@ from crdtmem.crdt.entries import (
     OPERATION_ID,
     ORIGIN,
     RESCUED,
+    SUBJECTS,
     WRITTEN,
     Entry,
     Field,
@@ -76,7 +77,7 @@ from crdtmem.crdt.resolvers import EDITS, MERGE
 from crdtmem.crdt.slices import sliced, sorted_in_slices
 from crdtmem.crdt.streams.event import EventRow, event_of, operation_of
 from crdtmem.crdt.streams.fields import ATTRIBUTE, GROUP, STREAM, greatest_value, joined_position
-from crdtmem.crdt.subjects import persons_of, with_persons
+from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, persons_of, with_persons
 from crdtmem.crdt.succession import overtaken
 from crdtmem.errors import InvalidValue
 from crdtmem.replica.facts.users import united
@@ -219,7 +220,14 @@ def _space_records(
             if place is not None and not with_deleted:
                 place = leftovers.removed_from(code, key, place)
             hit = name, code, key, dots.get(key)
-            yield from key_records(replica, hit, place, reader, with_deleted=with_deleted)
+            begun_us = None
+            for record in key_records(replica, hit, place, reader, with_deleted=with_deleted):
+                if record and SUBJECTS in record.get("metadata", ()):
+                    # With one time, an import after an erasure skips all parts or none.
+                    begun_us = begun_us or leftovers.begun_us(code, key, place)
+                    if begun_us and begun_us < record["time_us"]:
+                        record["metadata"][CHANGED_AT_SOURCE] = begun_us
+                yield record
 
 
 def key_records(
@@ -588,15 +596,16 @@ def _restated(
 
 
 def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
-    """Return a register's siblings with the merged ones as one, about the persons of them all."""
+    """Return a register's siblings with the merged ones as one, unless their persons differ."""
     shown = most_trusted(tuple(live)) if reader.trust_ordered else tuple(live)
-    if len([entry for entry in shown if not is_stub(entry)]) < 2:
+    persons = {persons_of([entry]) for entry in shown}
+    if len(persons) > 1 or len([entry for entry in shown if not is_stub(entry)]) < 2:
         return live
     found = [entry for entry in live if entry not in shown]
     ends_us = [stamp.expires_at_us or 0 for _, _, stamp in shown]
     for (dot, _, held), value, marks in folded(shown, reader.schemas):
         stamp = copy(held)
-        stamp.metadata = with_persons({**held.metadata, **marks}, persons_of(shown))
+        stamp.metadata = {**held.metadata, **marks}
         stamp.expires_at_us = max(ends_us) if all(ends_us) else None
         found.append((dot, value, stamp))
     return found

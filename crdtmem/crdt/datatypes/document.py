@@ -45,7 +45,7 @@ from crdtmem.crdt.datatypes.log import canonical_order
 from crdtmem.crdt.entries import SEQUENCE_BITS, SEQUENCE_MASK, Entry, FieldSlots
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.slices import sliced
-from crdtmem.crdt.subjects import persons_of, require_same_persons
+from crdtmem.crdt.subjects import common_persons, persons_of, require_same_persons
 from crdtmem.errors import ConditionFailed, InvalidValue
 
 COMPACT_AT_COUNT: Final = 64
@@ -133,7 +133,8 @@ class DocumentType(SlicedType):
                 f"the document {view.key!r:.80} holds updates of higher trust or not observed",
                 hint="read it again, and delete with the trust of its writers",
             )
-        view.put((None, *_extent(content)), (), OWN_DOT)
+        # Without the persons of the content, the removal would keep the key after their erasure.
+        view.put((None, *_extent(content)), (), OWN_DOT, about=common_persons(content))
         for entry in content:
             view.remove((entry[0],), entry[0])
 

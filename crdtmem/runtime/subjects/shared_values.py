@@ -4,19 +4,22 @@ An edit cannot add a person. But 0.8.0 has let it, and a settlement or concurren
 still mix the data of several. Nothing tells which part is whose, so the operator has to decide.
 
 Such a key is recognised by its first version in the log, which was not about all its persons. A
-value that is about one person alone is exempt: a whole write has made it that person's.
+value that is about one person alone is exempt: a whole write has made it that person's. An import
+lacks the first version, so an edited value that it brings counts as mixed if it has several.
 """
 
 from __future__ import annotations
 
 from collections.abc import Generator, Iterable
-from typing import Final
+from typing import Any, Final
 
-from crdtmem.crdt.batch import KeyPlace, SpaceName
-from crdtmem.crdt.codec import pack
+from crdtmem.api.files.records import RecordEntry, resolve
+from crdtmem.crdt.batch import KeyPlace, SpaceKey, SpaceName
+from crdtmem.crdt.codec import pack, thaw
 from crdtmem.crdt.datatypes.codes import DOCUMENT, REGISTER
-from crdtmem.crdt.edits import is_stub
-from crdtmem.crdt.entries import as_siblings
+from crdtmem.crdt.datatypes.document import visible
+from crdtmem.crdt.edits import MARKS, is_stub
+from crdtmem.crdt.entries import ORIGIN, as_siblings
 from crdtmem.crdt.file_keys import file_of
 from crdtmem.crdt.own_records import own_records
 from crdtmem.crdt.prolonging import is_prolongation
@@ -31,11 +34,13 @@ from crdtmem.runtime.subjects.logged_entries import Logged, entries_of, search_l
 from crdtmem.store import LogRecord
 
 _MOST_NAMED: Final = 5
+_MOST_LISTED: Final = 100
 
 
 async def refuse_shared_values(runtime: Runtime, slicer: Slicer, name: str) -> None:
     """Raise ``ConditionFailed`` if a person's erasure would delete such a key."""
     mixed: dict[KeyPlace, frozenset[str]] = {}
+    paths: dict[SpaceKey, str] = {}
 
     def collect() -> Generator[None]:
         state = yield from runtime.engine.replica.subjects.about(name)
@@ -46,6 +51,8 @@ async def refuse_shared_values(runtime: Runtime, slicer: Slicer, name: str) -> N
             for key in keys:
                 if name in (persons := _persons_if_editable(table, key, name)):
                     mixed[table.space, table.datatype, key] = persons
+                    if table.datatype == REGISTER and file_of(key):
+                        paths[table.space, key] = _path_in(table.slots[key], key)
             yield
 
     def is_wanted(space: SpaceName, datatype: int, keys: Iterable[str]) -> bool:
@@ -74,16 +81,31 @@ async def refuse_shared_values(runtime: Runtime, slicer: Slicer, name: str) -> N
                     or erased.erasure_by_place(*place, field, entry[0])
                 )
             ):
-                first_persons[place] = persons_of([entry])
-    if shared := sorted(place for place, first in first_persons.items() if mixed[place] - first):
-        named = [f"{key!r:.80} in {space_text(space)}" for space, _, key in shared[:_MOST_NAMED]]
+                first = persons_of([entry])
+                is_unknown = len(first) > 1 and {ORIGIN, MARKS} <= entry[2].metadata.keys()
+                first_persons[place] = frozenset() if is_unknown else first
+    # The text of a deleted file has no path, and does not count.
+    shared = sorted({
+        (space_text(space), paths.get((space, key), key))
+        for (space, datatype, key), first in first_persons.items()
+        if mixed[space, datatype, key] - first and (not file_of(key) or (space, key) in paths)
+    })  # fmt: skip
+    if shared:
+        named = [f"{key!r:.80} in {space}" for space, key in shared[:_MOST_NAMED]]
         raise ConditionFailed(
             f"nothing was erased: edits have mixed the person's data with that of others in "
             f"{len(shared)} of the values and files, such as {', '.join(named)}",
             hint="write what should stay anew without about=, a file or document under another "
             "name, and delete the rest; then repeat the erasure",
             shared=len(shared),
+            keys=[[*place] for place in shared[:_MOST_LISTED]],
         )
+
+
+def _path_in(slot: Any, key: str) -> str:
+    """Return the path in the records of a file; the key, if these are none."""
+    record = resolve(key, [RecordEntry(0, "", thaw(value)) for _, value, _ in as_siblings(slot)])
+    return key if record is None else record.path
 
 
 def _persons_if_editable(table: Table, key: str, name: str) -> frozenset[str]:
@@ -91,7 +113,7 @@ def _persons_if_editable(table: Table, key: str, name: str) -> frozenset[str]:
     slot, is_of_file = table.slots[key], file_of(key) is not None
     if table.datatype == DOCUMENT:
         updates = [entry for held in slot.values() for entry in as_siblings(held)]
-        return persons_of(() if is_of_file else updates)
+        return persons_of(visible(updates))
     own = [entry for entry in as_siblings(slot) if name in persons_of([entry])]
     if is_of_file:
         return persons_of(e for e in own if type(e[1]) is dict and e[1].get("exists"))

@@ -131,10 +131,5 @@ def test_import_says_what_was_erased_with_its_person(tmp_path: Path) -> None:
             assert count == len(records) - 4
             assert await memory.mentions(about="alice") == []
             assert await memory.space("notes").get("weather") == "rain"
-            # The file of a memory that nobody was erased from is new there.
-            async with await opened("memory:") as other:
-                await other.erase("alice", reason="asked for it")
-                assert (await _imported(other, path)).events == len(records)
-                assert len(await other.mentions(about="alice")) > 0
 
     asyncio.run(scene())

@@ -91,12 +91,13 @@ from crdtmem.crdt.batch import SpaceKey, SpaceName
 from crdtmem.crdt.datatypes.codes import FACT, MAP, REGISTER
 from crdtmem.crdt.datatypes.fact import CLAIM, scopes_in
 from crdtmem.crdt.dot_bitmap import DotBitmap
-from crdtmem.crdt.entries import ORIGIN, SEQUENCE_MASK, parse_dot, unpack_dot
+from crdtmem.crdt.entries import ORIGIN, SEQUENCE_MASK, SUBJECTS, parse_dot, unpack_dot
 from crdtmem.crdt.facts.fact_ids import is_id_of_statement, successors
 from crdtmem.crdt.facts.user_groups import group_of
 from crdtmem.crdt.policy import IMPORTS_SPACE, SYSTEM_SPACE, policy_key, policy_space
 from crdtmem.crdt.policy_choices import with_named_schema
 from crdtmem.crdt.space_names import space_text
+from crdtmem.crdt.subjects import CHANGED_AT_SOURCE, changed_us
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import CrdtmemError, Forbidden, NotCovered
 from crdtmem.replica.subjects.store_items import ROOT
@@ -414,6 +415,12 @@ class ImportPlanner:
         has_digests = edits is not None or space == SYSTEM_SPACE
         if (renamed := self._teams.renamed(record, space)) is not record:
             record, key = renamed, renamed["key"]
+        if (self._is_personal and space != SYSTEM_SPACE) or _is_about_person(record):
+            # By this time the memory refuses what is older than an erasure of the person.
+            metadata, time_us = record.get("metadata", {}), record.get("time_us")
+            if type(time_us) is int:
+                dated = {**metadata, CHANGED_AT_SOURCE: changed_us(metadata, time_us)}
+                record = {**record, "metadata": dated}
         row = RecordRow(
             event, record, space, key, dots, [], is_moved, is_edited, has_digests, was_moved
         )
@@ -823,6 +830,12 @@ def several_spaces(one: SpaceName, other: SpaceName | None) -> tuple[str, str]:
         f"is part of an export of several spaces, such as {names}",
         "import it without --space, or export one with 'crdtmem export --space'",
     )
+
+
+def _is_about_person(record: dict[str, Any]) -> bool:
+    """Return whether a record is marked, or is a user's claim, which old stores have unmarked."""
+    claim = _claim_in(record["arguments"]) if record["type"] == "fact" else None
+    return SUBJECTS in record.get("metadata", ()) or "user" in (claim or ())
 
 
 def _claim_in(arguments: Any) -> dict[str, Any] | None:

@@ -49,7 +49,7 @@ EVENTS_PER_PART: Final = 100
 _ERASURE: Final = "erasure"
 """The detail of an error that says that the memory has erased what is imported."""
 
-_ERASED: Final = "data of a person that was erased here"
+_ERASED: Final = "older data of a person who was erased here"
 
 
 @dataclass(slots=True)
