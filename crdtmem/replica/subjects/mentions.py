@@ -457,7 +457,7 @@ def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[
 
     The ``text`` of each mention is the start of the document's current content.
     """
-    entries = [entry for _, entry in _entries(table, key)]
+    entries = visible([entry for _, entry in _entries(table, key)])
     admitted = [entry for entry in entries if _is_admitted(entry, query)]
     if not admitted:
         yield None
@@ -465,7 +465,7 @@ def _document_mentions(table: Table, key: str, query: MentionQuery) -> Iterator[
     # Imported here, so that programs without documents do not load pycrdt.
     from crdtmem.crdt.datatypes.yjs_updates import materialise_in_slices, plain_value
 
-    work = materialise_in_slices([update_of(entry) for entry in visible(entries)])
+    work = materialise_in_slices([update_of(entry) for entry in entries])
     content = yield from _text_in_slices(list(plain_value((yield from work)).values()))
     place = table.space, DocumentType.name, key, None
     is_found = False

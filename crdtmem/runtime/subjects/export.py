@@ -155,7 +155,8 @@ async def _past_records(
                         known.update(map(first_dot, as_siblings(slot)) if field in chosen else ())
                 await asyncio.sleep(0)
             # The updates of a document contain those that were merged into them.
-            documents.update([(space, key) for key in keys if code == DocumentType.code])
+            if code == DocumentType.code:
+                documents.update([(space, key) for key in keys if None in keys[key]])
     async for logged in search_log(runtime, partial(_versions_in, name, unmarked)):
         part: list[Logged] = []
         for version in logged:

@@ -174,7 +174,7 @@ IN_SET = member_field(("s",), SET, "x")
     [
         ("counter", MARKED, []),
         ("map", {member_field(("n",), 6): MARKED, IN_SET: MARKED}, [IN_SET]),
-        ("document", {1: MARKED, 2: PLAIN}, [1, 2]),
+        ("document", {1: MARKED, 2: PLAIN}, [None, 1, 2]),
         ("document", {2: PLAIN}, []),
         ("fact", {"claim": MARKED, "tag:t": PLAIN}, ["claim", "tag:t"]),
         ("fact", {"claim": Siblings((MARKED, PLAIN)), "tag:t": PLAIN}, ["claim"]),

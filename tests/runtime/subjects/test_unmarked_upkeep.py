@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from crdtmem import SyncMemory
+from crdtmem.testing import Regions
 from tests.membership.text_updates import UPDATES
 
 HOUR_MS = 3_600_000
@@ -44,13 +45,23 @@ def test_names_leave_the_store(tmp_path, write):
 
 @pytest.mark.parametrize("person", [(), "bob"])
 def test_later_document_of_the_key_stays(person):
-    with SyncMemory.open("memory:") as memory:
+    with Regions("eu", "us") as regions:
+        # The record of a deletion stays until every region has it.
+        regions.cut("eu")
+        memory = regions.sync("eu")
         delete_document(memory.session(about="alice").space("s"), memory.space("s"))
         later = memory.session(about=person).space("s").document("KEYNAME")
+        later.update(UPDATES[1])
         later.update(UPDATES[0])
         content = later.get()
+        assert memory.mentions(about="alice") == []
+        past = memory.export(about="alice", history=True)
+        assert [record["arguments"] for record in past] == [["update", UPDATES[0]]]
         memory.erase("alice", reason="asked")
-        assert later.get() == content != {}
+        regions.heal()
+        regions.converge()
+        assert regions.sync("us").space("s").document("KEYNAME").get() == content != {}
+        assert later.get() == content
 
 
 @pytest.mark.parametrize("persons", [("alice", "bob"), ("bob", "alice")])
