@@ -67,7 +67,7 @@ def _leading_first(copies: list[_Copy]) -> list[_Copy]:
             v.recorded_at_us for v in fact.verdicts if is_equal and v.relation == REPLACED_BY
         ]
         # Equal copies are changed one after the other, which must not swap them.
-        began_us = fact.valid_at_us or (fact.created_at_us if is_plain else fact.recorded_at_us)
+        began_us = fact.valid_at_us or (is_plain and fact.created_at_us) or fact.recorded_at_us
         has_begun = not is_ahead(fact, copy.place._backend.now_us())
         return fact.trust, has_begun, max([began_us, *endings])
 
