@@ -30,7 +30,7 @@ from crdtmem.api.jobs.following import Follower
 from crdtmem.api.settling_lease import SettlingLease
 from crdtmem.api.shards.tenants import concerning
 from crdtmem.common.callbacks import call_in_thread
-from crdtmem.crdt.entries import SUBJECTS, parse_dot
+from crdtmem.crdt.entries import BASIS, SUBJECTS, parse_dot
 from crdtmem.crdt.prolonging import LIFETIME
 from crdtmem.crdt.subjects import with_persons
 from crdtmem.errors import ConditionFailed, HistoryGap, InvalidValue, NotCovered, UnknownName
@@ -42,9 +42,6 @@ if TYPE_CHECKING:
     from crdtmem.replica.read_results import EntryView
     from crdtmem.replica.transaction import Options
 
-
-BASIS: Final = "$settles"
-"""The metadata name of a settlement's basis."""
 
 _LARGEST_BASIS: Final = 64
 """Beyond so many dots a basis begins anew, with the dots of the entries that the rule got."""

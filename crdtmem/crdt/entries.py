@@ -43,6 +43,9 @@ EVIDENCE: Final = "v"
 SUBJECTS: Final = "s"
 """The metadata with the subjects of an entry: the persons whose data it is."""
 
+BASIS: Final = "$settles"
+"""The metadata name of a settlement's basis: see ``api.settling``."""
+
 ERASES: Final = "x"
 """Marks an erasure's removals. Programs may use it too: see ``subjects.is_by_erasure``."""
 

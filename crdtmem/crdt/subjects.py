@@ -337,6 +337,11 @@ def with_persons(metadata: Metadata, persons: Collection[str]) -> Metadata:
     return ascending({**metadata, SUBJECTS: subjects})
 
 
+def is_blank(entry: Entry) -> bool:
+    """Return whether an entry is unmarked and empty, so that an edit mixes nothing with it."""
+    return entry[1] in (None, "", b"", (), {}) and not persons_of([entry])
+
+
 def require_same_persons(
     key: str, editors: Iterable[str], versions: Collection[frozenset[str]]
 ) -> None:
@@ -355,7 +360,8 @@ def require_same_persons(
         raise InvalidValue(
             f"{key!r:.80} is not the data of the person in about=, whose erasure would delete all "
             "of it after this edit",
-            hint="edit shared data without about=, and keep a person's data under a key of its own",
+            hint="edit shared data without about=; if it is the person's own, put the whole value "
+            "with about=, or delete the file and write it anew",
         )
 
 

@@ -406,9 +406,8 @@ class _Trial:
         if gone := tuple(superseded):
             self._note(gone, field, 0)
 
-    def put_each(self, held: Mapping[Field, Any]) -> None:
-        for field, value in held.items():
-            self.put(value, self.supersede(self.slot(field)), field)
+    def put_each(self, held: Mapping[Field, Any]) -> bool:
+        return False
 
     def remove_each(self, held: Iterable[FieldEntries]) -> None:
         for field, entries in held:

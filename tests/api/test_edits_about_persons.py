@@ -6,11 +6,13 @@ import json
 
 import pytest
 
-from crdtmem import ConditionFailed, InvalidValue, Memory, SyncMemory
+from crdtmem import ConditionFailed, InvalidValue, Memory, Observed, Policy, SyncMemory
 from crdtmem.api.files import writer
 from crdtmem.api.transfer.importing.formats import read_events
 from crdtmem.api.transfer.importing.writing import import_events
 from crdtmem.crdt.datatypes import document
+from crdtmem.crdt.datatypes.additions import MOST_BESIDE
+from crdtmem.crdt.subjects import persons_of
 from crdtmem.testing import Regions
 from tests.membership.text_updates import UPDATES
 from tests.support.memories import fresh_url, with_memory
@@ -204,3 +206,233 @@ def test_import_about_a_person_writes_no_count_and_refuses_an_exported_one(tmp_p
                 await import_events(other, read_events(path), ("shop",), about="alice")
 
     with_memory(fresh_url(), body)
+
+
+def _spaces(memory):
+    return [memory.session(about=person).space("shop") for person in ((), "alice", "bob")]
+
+
+def _with_expect(handle, *arguments):
+    handle.set(*arguments, expect=handle.read().observed)
+
+
+READ_WRITES = {
+    "number": lambda space: _with_expect(space.register("count"), 8),
+    "dict": lambda space: _with_expect(space.register("stock"), SOLD),
+    "observed": lambda space: _with_reading(space, "observed"),
+    "multi_value": lambda space: _with_expect(space.multi_value("offers"), SOLD),
+    "member": lambda space: _with_expect(space.map("shelves"), "left", SOLD),
+    "part of a member": lambda space: _with_expect(space.map("shelves"), ["left", "tea"], 499),
+}
+
+
+@pytest.mark.parametrize("resolver", ["edits", "latest"])
+@pytest.mark.parametrize("write", READ_WRITES)
+def test_write_that_names_its_read_keeps_the_persons_and_adds_none(memory, write, resolver):
+    shop, of_alice, of_bob = _spaces(memory)
+    shop.set_policy(Policy(resolver=resolver))
+    fill(of_alice)
+    of_alice.put("count", 9)
+    with pytest.raises(InvalidValue, match="put the whole value with about="):
+        READ_WRITES[write](of_bob)
+    READ_WRITES[write](shop)
+    memory.erase("alice", reason="asked")
+    assert shop.all_keys() == {}
+
+
+def test_marked_step_of_a_transaction_may_not_edit_a_shared_number(memory):
+    memory.space("shop").put("count", 9)
+    read = memory.space("shop").register("count").read()
+    with pytest.raises(InvalidValue, match="without about="), memory.transaction() as draft:
+        draft.space("shop", about="alice").register("count").set(8, expect=read.observed)
+
+
+@pytest.mark.parametrize(("chosen", "left"), [("Alice", None), ("Bob", "Bob")])
+def test_choice_among_versions_has_the_persons_of_the_chosen_one(memory, chosen, left):
+    shop, of_alice, of_bob = _spaces(memory)
+    of_alice.put("seat", "Alice")
+    of_bob.register("seat").set("Bob", observed=Observed())
+    _with_expect(shop.register("seat"), chosen)
+    memory.erase("alice", reason="asked")
+    assert shop.get("seat") == left
+
+
+WRITES_BACK = {
+    "set": lambda rooms, new: rooms.set("room", rooms.get("room") | new),
+    "expect": lambda rooms, new: _with_expect(rooms, "room", rooms.get("room") | new),
+    "update": lambda rooms, new: rooms.update(rooms.get() | {"room": rooms.get("room") | new}),
+}
+
+
+@pytest.mark.parametrize("resolver", ["edits", "latest"])
+@pytest.mark.parametrize("write", WRITES_BACK)
+def test_unchanged_members_keep_their_persons(memory, write, resolver):
+    memory.space("shop").set_policy(Policy(resolver=resolver))
+    shared, of_alice, of_bob = [space.map("rooms") for space in _spaces(memory)]
+    shared.set("room", {"price": 90, "floor": 1})
+    shared.apply("guests", "counter", "increment", 2)
+    of_bob.set(["room", "bob"], "nuts")
+    WRITES_BACK[write](of_alice, {"alice": "tea"})
+    WRITES_BACK[write](shared, {"price": 95})
+    memory.erase("alice", reason="asked")
+    assert shared.get() == {"guests": 2, "room": {"price": 95, "floor": 1, "bob": "nuts"}}
+    memory.erase("bob", reason="asked")
+    assert shared.get("room") == {"price": 95, "floor": 1}
+
+
+@pytest.mark.parametrize("count", [1, 100], ids=["singly", "in bulk"])
+def test_update_of_a_map_or_set_marks_only_what_it_changes(memory, count):
+    shop, of_alice, _ = _spaces(memory)
+    prices = {f"item {number}": number for number in range(count)}
+    for space, new in (shop, prices), (of_alice, {"alice": 1}), (shop, {"open": 1}):
+        space.map("prices").update(space.map("prices").get() | new)
+        space.set("names").update([*space.set("names").get(), *new])
+    memory.erase("alice", reason="asked")
+    assert shop.map("prices").get() == prices | {"open": 1}
+    assert shop.set("names").get() == sorted([*prices, "open"])
+
+
+def test_additions_in_a_large_transaction_leave_those_of_others(memory):
+    shop, names = memory.space("shop"), [f"tag {number:03}" for number in range(100)]
+    shop.set("tags").update(names[:50])
+    with memory.session(about="alice").transaction() as draft:
+        for name in names:
+            draft.space("shop").set("tags").add(name)
+    memory.erase("alice", reason="asked")
+    assert shop.set("tags").get() == names[:50]
+
+
+ADDITIONS = {
+    "set": lambda space: space.set("tags").add("billing"),
+    "remove wins": lambda space: space.set("tags", remove_wins=True).add("billing"),
+    "member": lambda space: space.map("tags").apply("open", "set", "add", "billing"),
+    "flag": lambda space: space.flag("tags").enable(),
+    "disable wins": lambda space: space.flag("tags", disable_wins=True).enable(),
+}
+
+
+@pytest.mark.parametrize("add", ADDITIONS)
+@pytest.mark.parametrize(
+    ("writers", "stays_after"),
+    [
+        ([(), "alice", "alice"], ["alice", "bob"]),
+        (["bob", "alice"], ["alice"]),
+        (["alice", "bob"], ["alice"]),
+        (["alice", ()], []),
+        (["alice", "bob", ()], ["alice", "bob"]),
+    ],
+)
+def test_element_stays_while_the_addition_of_another_does(memory, add, writers, stays_after):
+    for about in writers:
+        ADDITIONS[add](memory.session(about=about).space("shop"))
+    for person in "alice", "bob":
+        memory.erase(person, reason="asked")
+        assert bool(memory.space("shop").all_keys()) == (person in stays_after)
+
+
+def test_element_keeps_a_bounded_number_of_additions_and_one_removal_takes_them(memory):
+    tags = memory.space("shop").set("tags")
+    tags.add("billing")
+    for number in range(MOST_BESIDE + 5):
+        ADDITIONS["set"](memory.session(about=f"customer {number}").space("shop"))
+    entries = tags.read().entries
+    assert (len(entries), persons_of(entries[:1])) == (MOST_BESIDE + 2, frozenset())
+    tags.remove("billing")
+    assert tags.get() == []
+
+
+def test_import_keeps_the_additions_of_each_person(tmp_path):
+    path = tmp_path / "shop.jsonl"
+
+    async def body(memory):
+        for about, tags in ((), ["shared"]), ("bob", ["bob"]), ("alice", ["shared", "bob", "own"]):
+            await memory.session(about=about).space("shop").set("tags").update(tags)
+        path.write_text("\n".join([json.dumps(record) async for record in memory.export("shop")]))
+        async with Memory.open(fresh_url()) as other:
+            await import_events(other, read_events(path), ("shop",))
+            await other.erase("alice", reason="asked")
+            assert await other.space("shop").set("tags").get() == ["bob", "shared"]
+
+    with_memory(fresh_url(), body)
+
+
+@pytest.mark.parametrize("earlier", ["", "Shared"])
+def test_edit_of_empty_unmarked_data_makes_it_the_persons(memory, earlier):
+    shop, of_alice, of_bob = _spaces(memory)
+    for text in earlier, "":
+        shop.put("cart", [*text])
+        shop.put("note", text)
+        shop.files.write("notes.md", text)
+    of_alice.update("cart", lambda old: [*old, "tea"])
+    _with_expect(of_alice.register("note"), "Alice")
+    of_alice.files.write("notes.md", "Alice")
+    shop.put("count", 0)
+    of_bob.put("basket", [])
+    for key in "count", "basket":
+        with pytest.raises(InvalidValue, match="without about="):
+            of_alice.update(key, lambda _: [1])
+    memory.erase("alice", reason="asked")
+    assert (shop.keys(), shop.files.list()) == (["basket", "count"], [])
+
+
+def test_own_unmarked_data_is_marked_as_the_refusal_says(memory):
+    shop, of_alice, _ = _spaces(memory)
+    shop.put("profile", {"city": "Oslo"})
+    shop.files.write("notes.md", "Oslo")
+    of_alice.put("profile", {"city": "Oslo"})
+    of_alice.files.delete("notes.md")
+    of_alice.files.write("notes.md", "Oslo")
+    memory.erase("alice", reason="asked")
+    assert (shop.get("profile"), shop.files.list()) == (None, [])
+
+
+@pytest.mark.parametrize("kind", ["document", "text", "bytes"])
+@pytest.mark.parametrize("erasing", ["eu", "us"])
+def test_erasure_refuses_what_was_begun_at_once_with_and_without_a_mark(kind, erasing):
+    with Regions("eu", "us") as regions:
+        regions.sync("eu").space("shop").files.write("notes", "")
+        regions.converge()
+        regions.cut("eu")
+        for region, person in ("eu", "alice"), ("us", ()):
+            space = regions.sync(region).session(about=person).space("shop")
+            if kind == "document":
+                space.document("notes").append_text("text", region)
+            else:
+                space.files.write("notes", region if kind == "text" else region.encode())
+        regions.heal()
+        regions.converge()
+        with pytest.raises(ConditionFailed, match="'notes' in shop"):
+            regions.sync(erasing).erase("alice", reason="asked")
+
+
+def test_unmarked_edit_of_a_persons_document_goes_with_her(memory):
+    shop, of_alice, _ = _spaces(memory)
+    for space in of_alice, shop:
+        space.document("notes").append_text("text", "words")
+    memory.erase("alice", reason="asked")
+    assert shop.all_keys() == {}
+
+
+def test_cut_outlasts_the_erasure_of_its_sessions_person(memory):
+    shop, of_alice, _ = _spaces(memory)
+    shop.stream("events").publish(0)
+    of_alice.stream("events").cut(shop.register("any").read().context)
+    assert memory.mentions(about="alice") == []
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("shared", [False, True])
+def test_group_outlasts_the_erasure_of_their_sessions_person(tmp_path, shared):
+    with SyncMemory.open(tmp_path / "a.db") as memory:
+        events = memory.space("shop").stream("events")
+        for number in range(3):
+            events.publish(number)
+        marked = memory.session(about="alice-17").space("shop").stream("events")
+        with marked.subscribe("billing", shared=shared) as group:
+            assert len(group.take(timeout_ms=0)) == 3
+            group.commit()
+        events.publish(3)
+        memory.erase("alice-17", reason="asked")
+        with events.subscribe("billing", shared=shared) as group:
+            assert [event.value for event in group.take(timeout_ms=0)] == [3]
+    assert not [path for path in tmp_path.glob("a.db*") if b"alice-17" in path.read_bytes()]

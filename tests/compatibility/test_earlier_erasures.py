@@ -1,4 +1,4 @@
-"""Copies that version 0.3.0 made without a mark are erased after the upgrade."""
+"""Erasures after an upgrade find the copies of earlier releases, and keep their shared data."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from crdtmem import SyncMemory
+from crdtmem import ConditionFailed, SyncMemory
 from tests.compatibility.released_node import unpacked
 from tests.support.capabilities import needs
 from tests.support.store_commands import command
@@ -77,3 +77,42 @@ def test_upgrade_finishes_earlier_erasure_and_new_one_finds_earlier_copies(tmp_p
         assert words_of("ann", tmp_path) == copied
         assert [task.result for task in tasks.list()] == ["ann-result"]
     assert "note     1 erasure may have missed copies" in command(tmp_path / "a.db", "doctor")
+
+
+_EDITED_BY_0_8_0 = """
+from crdtmem import Observed, SyncMemory
+
+with SyncMemory.open("sqlite:///a.db") as memory:
+    shop, own = memory.space("shop"), memory.session(about="alice").space("shop")
+    shop.put_many({"stock": {"tea": 9}, "count": 9, "cart": [], "draft": "shared"})
+    own.update("stock", lambda old: {"tea": 8})
+    own.update("count", lambda old: 8)
+    own.update("cart", lambda old: ["tea"])
+    shop.delete("draft")
+    own.put_many({"draft": "own", "profile": {"city": "Oslo"}})
+    shop.update("profile", lambda old: {"city": "Bern"})
+    own.put("seat", "Alice")
+    shop.register("seat").set("free", observed=Observed())
+    for space in own, shop:
+        space.document("notes").append_text("text", "words")
+"""
+
+
+def test_erasure_refuses_shared_values_that_the_previous_release_has_marked(tmp_path: Path) -> None:
+    needs("releases")
+    environment = unpacked("0.8.0", tmp_path / "program")
+    writer = [sys.executable, "-c", _EDITED_BY_0_8_0]
+    subprocess.run(writer, env=environment, cwd=tmp_path, check=True)
+    with SyncMemory.open(tmp_path / "a.db") as memory:
+        shop = memory.space("shop")
+        shop.update("stock", lambda old: {**old, "rice": 1})
+        shop.put("address", "unknown")
+        memory.session(about="alice").space("shop").put("address", "Oslo")
+        with pytest.raises(ConditionFailed, match="nothing was erased") as refusal:
+            memory.erase("alice", reason="asked")
+        assert refusal.value.details["keys"] == [["shop", "count"], ["shop", "stock"]]
+        shop.put("stock", shop.get("stock"))
+        shop.delete("count")
+        memory.erase("alice", reason="asked")
+        left = {key: shop.get(key) for key in shop.all_keys()}
+        assert left == {"seat": "free", "stock": {"tea": 8, "rice": 1}}

@@ -72,7 +72,7 @@ def test_trial_counts_deltas_and_needs_the_trust_of_replaced_entries_only_to_wri
     slots = table.slots["k"] = {"a": entry(1, 1, trust=2), "b": entry(1, 2, trust=3)}
     trial = _Trial(table, "k", slots)
     for field, trust, size in ("new", 0, 25), ("a", 2, 48):
-        trial.put_each({field: "x"})
+        trial.put("x", trial.supersede(trial.slot(field)), field)
         assert (trial.trust, trial.size_bytes) == (trust, size)
     trial = _Trial(table, "k", slots)
     trial.remove_each([*trial.fields(), ("empty", ())])

@@ -217,9 +217,8 @@ class HarnessView:
         if dots := tuple(superseded):
             self._stage(field, None, dots, removal=True)
 
-    def put_each(self, held: Mapping[Field, Any]) -> None:
-        for field, value in held.items():
-            self.put(value, self.supersede(self.slot(field)), field)
+    def put_each(self, held: Mapping[Field, Any]) -> bool:
+        return False
 
     def remove_each(self, held: Iterable[tuple[Field, tuple[Entry, ...]]]) -> None:
         for field, entries in held:

@@ -16,7 +16,6 @@ from crdtmem.api.facts.fact import Claim, Fact, claims_of, later_claims
 from crdtmem.api.jobs.job import Job
 from crdtmem.api.jobs.problems import Item
 from crdtmem.api.settling import (
-    BASIS,
     Contest,
     Settler,
     basis_of,
@@ -27,7 +26,7 @@ from crdtmem.api.settling import (
 )
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.datatypes.fact import CLAIM, CONTENT, FactType, content_of
-from crdtmem.crdt.entries import SUBJECTS, parse_dot
+from crdtmem.crdt.entries import BASIS, SUBJECTS, parse_dot
 from crdtmem.crdt.facts.verdicts import REPLACES
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidValue

@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 from crdtmem.api.files.conflicts import as_conflict, files_at, is_listed_as
 from crdtmem.api.files.sides import clash_among
-from crdtmem.api.settling import BASIS, Contest, settlement_options
+from crdtmem.api.settling import Contest, settlement_options
+from crdtmem.crdt.entries import BASIS
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.transaction import Options
 

@@ -574,7 +574,7 @@ def _restated(
             live = _as_merged(live, reader)
         yield None, live, True
     elif not kind.nested:
-        yield None, [_representative(reader.live(place), reader)], False
+        yield None, _by_persons(reader.live(place), reader), False
     elif kind.code == DOCUMENT:
         # An import refuses an update that follows one of higher trust.
         shown = visible(live_entries([*place.values()], reader))
@@ -592,7 +592,7 @@ def _restated(
     else:
         for field in sorted(place, key=str):
             if kind.exists({field: place[field]}, reader):
-                yield field, [_representative(reader.live(place[field]), reader)], False
+                yield field, _by_persons(reader.live(place[field]), reader), False
 
 
 def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
@@ -620,6 +620,12 @@ def _write_order(entry: Entry) -> tuple[int, ...]:
     """Return the canonical order, except that a rescued entry sorts by its first time."""
     stamp = entry[2]
     return stamp.recorded_us if RESCUED in stamp.metadata else stamp.order, *canonical_order(entry)
+
+
+def _by_persons(added: Iterable[Entry], reader: SpaceReader) -> list[Entry]:
+    """Return of the additions of one element the leading one about each group of persons."""
+    ranked = sorted(added, key=lambda entry: (_rank(entry, reader), canonical_order(entry)))
+    return [*{persons_of([entry]): entry for entry in ranked}.values()]
 
 
 def _representative(entries: Iterable[Entry], reader: SpaceReader) -> Entry:

@@ -175,8 +175,8 @@ class WriteView(Protocol):
     def remove(self, superseded: Iterable[int], field: Field | None = None) -> None:
         """Stage a delta that only removes; does nothing if ``superseded`` is empty."""
 
-    def put_each(self, held: Mapping[Field, Any]) -> None:
-        """Stage an entry in each field; it supersedes the entries there as far as allowed."""
+    def put_each(self, held: Mapping[Field, Any]) -> bool:
+        """Stage an entry over that of each field, in bulk; if that cannot be, return ``False``."""
 
     def remove_each(self, held: Iterable[FieldEntries]) -> None:
         """Stage, for each field, the removal of the entries that the operation may supersede."""

@@ -26,6 +26,7 @@ two replicas at once, since updates may overlap.
 from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterable, Mapping
+from itertools import islice
 from typing import Any, ClassVar, Final
 
 from crdtmem.crdt.batch import REMOVED
@@ -108,11 +109,14 @@ class DocumentType(SlicedType):
         # Imported here, so that programs without documents do not load pycrdt.
         from crdtmem.crdt.datatypes.yjs_updates import check_update
 
+        about = frozenset[str]()
         # The record of a file decides whose it is.
-        is_checked = view.subjects and not view.restores and file_of(view.key) is None
-        if is_checked and (content := visible([e for _, held in view.fields() for e in held])):
-            require_same_persons(view.key, view.subjects, [persons_of(content)])
-        return view.put(check_update(data), (), OWN_DOT)
+        if not view.restores and file_of(view.key) is None:
+            updates = (held[0] for _, held in view.fields() if not is_removal(held[0]))
+            is_marked = view.subjects or persons_of(islice(updates, 1))
+            if is_marked and (content := visible([e for _, held in view.fields() for e in held])):
+                require_same_persons(view.key, view.subjects, [about := persons_of(content)])
+        return view.put(check_update(data), (), OWN_DOT, about=about)
 
     def restate(self, field: Any, value: Any) -> Call:
         """Return the update, compacted or not."""

@@ -15,7 +15,8 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, ClassVar
 
 from crdtmem.crdt.batch import Segment
-from crdtmem.crdt.datatypes.base import Call, FlatType, Reader, Rest, WriteView
+from crdtmem.crdt.datatypes.additions import put_addition
+from crdtmem.crdt.datatypes.base import Call, ChangeView, FlatType, Reader, Rest, WriteView
 from crdtmem.crdt.datatypes.remove_wins import (
     collect_removals,
     hidden,
@@ -47,9 +48,9 @@ class EnableWinsFlag(_Flag):
         "delete": "disable",
     }
 
-    def enable(self, view: WriteView) -> int:
+    def enable(self, view: ChangeView) -> int:
         """Switch the flag on; returns the dot."""
-        return view.put(True, view.supersede(view.slot()))
+        return put_addition(view, view.supersede, None)
 
     def disable(self, view: WriteView) -> None:
         """Remove the observed enablings. A concurrent ``enable`` survives."""
@@ -73,8 +74,8 @@ class DisableWinsFlag(_Flag):
         "delete": "delete",
     }
 
-    def enable(self, view: WriteView) -> int:
-        """Switch the flag on, over all entries held here; returns the dot.
+    def enable(self, view: ChangeView) -> int:
+        """Switch the flag on, also over disablings that it has not observed; returns the dot.
 
         Raises ``ConditionFailed`` if it was disabled with higher trust.
         """

@@ -219,10 +219,11 @@ class MapType(NestedType):
         names, frozen = check_path(path), freeze(value)
         if (len(names) > 1 or view.holds_paths) and not view.restores:
             forms = Forms(view, self.members_by_code)
+            about = forms.persons_of_part(names) if view.observed else ()
             if (dot := forms.write_into_dict(names[:-1], {names[-1]: frozen})) is not None:
                 return dot
             self._remove_empty_dicts(view, names)
-            return forms.write_into_members(names, frozen) or put_plain(view, names, frozen)
+            return forms.write_into_members(names, frozen) or put_plain(view, names, frozen, about)
         if len(names) > 1:
             self._remove_empty_dicts(view, names)
         return put_plain(view, names, frozen)
@@ -240,14 +241,19 @@ class MapType(NestedType):
         """
         paths = self.update_paths(values, path)
         frozen = dict(zip(paths, map(freeze, values.values()), strict=True))
+        forms = Forms(view, self.members_by_code)
         if paths and (len(paths[0]) > 1 or view.holds_paths) and not view.restores:
-            forms = Forms(view, self.members_by_code)
+            if len(paths[0]) > 1:
+                frozen = {at: v for at, v in frozen.items() if not forms.holds_for_others(at, v)}
             named = {names[-1]: value for names, value in frozen.items()}
-            if forms.write_into_dict(paths[0][:-1], named) is not None:
+            if not named or forms.write_into_dict(paths[0][:-1], named) is not None:
                 return len(paths)
             frozen = {at: v for at, v in frozen.items() if not forms.write_into_members(at, v)}
         self._remove_empty_dicts(view, paths[0] if paths else ())
-        view.put_each({member_field(at, RegisterType.code): v for at, v in frozen.items()})
+        if not view.put_each({member_field(at, RegisterType.code): v for at, v in frozen.items()}):
+            for at, value in frozen.items():
+                if view.restores or not forms.holds_for_others(at, value):
+                    put_plain(view, at, value)
         return len(paths)
 
     @staticmethod

@@ -347,10 +347,10 @@ class MemberView:
         """Stage a removal of these dots, if there are any."""
         self._view.remove(superseded, member_field(self.path, self.datatype, field))
 
-    def put_each(self, held: Mapping[Field, Any]) -> None:
-        """Stage an entry in each field; it supersedes the entries there as far as allowed."""
+    def put_each(self, held: Mapping[Field, Any]) -> bool:
+        """Stage an entry over that of each field, in bulk; if that cannot be, return ``False``."""
         path, datatype = self.path, self.datatype
-        self._view.put_each(
+        return self._view.put_each(
             {member_field(path, datatype, field): value for field, value in held.items()}
         )
 

@@ -7,7 +7,8 @@ merge in either form. An operation of a typed member replaces no value: it is re
 
 One entry has one expiry and one list of subjects, and holds no typed member. Where a write into a
 dict would break that, the dict is *split*: each of its other parts becomes a member of its own,
-with the expiry and the subjects of the dict.
+with the expiry and the subjects of the dict. A write of several names leaves those members alone
+that it does not change and that are about other persons.
 
 Only the writer applies these rules. Concurrent writes, and writes that an undo, a rescue or an
 import repeats, can still leave several forms, which ``member_clashes`` reads.
@@ -34,6 +35,7 @@ from crdtmem.crdt.datatypes.register import RegisterType
 from crdtmem.crdt.edits import ABSENT, is_same
 from crdtmem.crdt.entries import Entry, Field, as_slot
 from crdtmem.crdt.resolvers import EDITS
+from crdtmem.crdt.subjects import persons_of
 from crdtmem.crdt.text.spelling import held_form
 from crdtmem.errors import InvalidValue, LimitExceeded
 
@@ -61,11 +63,6 @@ class _Lasting(MemberView):
         """Stage an entry without an expiry."""
         return super().put(value, superseded, field, **{**given, "lasting": True})
 
-    def put_each(self, held: Mapping[Field, Any]) -> None:
-        """Stage an entry without an expiry in each field."""
-        for field, value in held.items():
-            self.put(value, self.supersede(self.slot(field)), field)
-
 
 class _Unobserved(MemberView):
     """A dict that lacks the written names, so that the writer's ``Observed`` is not about it."""
@@ -81,10 +78,10 @@ class _Unobserved(MemberView):
         return self.supersede_all(entries)
 
 
-def put_plain(view: MapView, path: Path, frozen: Any) -> int:
+def put_plain(view: MapView, path: Path, frozen: Any, about: Collection[str] = ()) -> int:
     """Write a plain member over its observed entries, as a register does; return its dot."""
     field = member_field(path, _PLAIN)
-    return view.put(frozen, view.supersede(view.slot(field)), field)
+    return view.put(frozen, view.supersede(view.slot(field)), field, about=about)
 
 
 class Forms:
@@ -95,6 +92,25 @@ class Forms:
     def __init__(self, view: MapView, kinds: Mapping[int, DataType]) -> None:
         self._view = view
         self._kinds = kinds
+
+    def holds_for_others(self, path: Path, value: Any) -> bool:
+        """Return whether a plain member about other persons shows a value at a path already."""
+        for size in range(1, len(path) + 1):
+            if self._is_of_others(self._view.slot(member_field(path[:size], _PLAIN))):
+                held = MemberView(self._view, path[:size], _PLAIN)
+                if held.live() and is_same(_part(self._value_of(held), path[size:]), value):
+                    return True
+        return False
+
+    def persons_of_part(self, path: Path) -> frozenset[str]:
+        """Return the persons of an observed dict that holds a path, as ``persons_of_edit`` does."""
+        observed = self._view.observed or ()
+        return self._view.persons_of_edit([
+            entry
+            for _, held in self._above(path[:-1])
+            for entry in held.live()
+            if entry[0] in observed and _part(entry[1], path[len(held.path) :]) is not ABSENT
+        ])  # fmt: skip
 
     def write_into_dict(self, above: Path, values: Mapping[str, Any]) -> int | None:
         """Write frozen values below a path that leads into a dict; return the dot of that dict.
@@ -131,9 +147,10 @@ class Forms:
         for member in rivals:
             self._require_trust(member)
         is_clash = (was_in_dict or len(members) > 1) and all(h.path == path for _, h in members)
-        if is_clash and self._shows(rivals[0], value):
-            # The write chooses this typed member. If any could be kept, and not only the first,
-            # two regions could each remove the other's choice.
+        is_of_others = rivals[0][1].path == path and self._is_of_others(self._live(rivals[0]))
+        if (is_clash or (is_of_others and len(members) == 1)) and self._shows(rivals[0], value):
+            # The write chooses, or repeats, this typed member. If any could be kept, and not only
+            # the first, two regions could each remove the other's choice.
             return self._keep_only(rivals[0], members)
         if (dot := self._write_names(path, value, members)) is not None:
             return dot
@@ -150,7 +167,9 @@ class Forms:
         for member in members:
             if len(member[1].path) > len(path):
                 by_name.setdefault(member[1].path[len(path)], []).append(member)
-        if not by_name or not self._merges_names or not _fits_members(path, value, by_name):
+        if not by_name or not _fits_members(path, value, by_name):
+            return None
+        if not (self._merges_names or any(map(self._is_of_others, map(self._live, members)))):
             return None
         # A dict may have one name in two Unicode forms.
         absent = by_name.keys() - value.keys()
@@ -185,12 +204,13 @@ class Forms:
         return max(entry[0] for entry in self._live(kept))
 
     def _is_unchanged(self, member: _Member, value: Any) -> bool:
-        """Return whether a write of a value would leave a member as it is, and settle nothing."""
+        """Return whether a write of a value leaves a member as it is, and settles nothing."""
         view, live = self._view, tuple(self._live(member))
         if member[0].conflicting and view.observed is not None and len(member[1].slot()) > 1:
             return False
         is_trusted = all(stamp.trust >= view.trust for _, _, stamp in live)
-        return is_trusted and view.is_like(live) and self._shows(member, value)
+        stays = self._is_of_others(live) or (is_trusted and view.is_like(live))
+        return stays and self._shows(member, value)
 
     def _is_only_overtaken(self, path: Path, value: Any, members: list[_Member]) -> bool:
         """Return whether a write repeats a value that it has read, and that has changed since."""
@@ -198,10 +218,15 @@ class Forms:
         if not view.observed or not view.observed.isdisjoint([entry[0] for entry in live]):
             return False
         read = view.as_read(member_field(path, _PLAIN))
-        return len(read) == 1 and is_same(read[0][1], value) and view.is_like(read)
+        stays = self._is_of_others(read) or view.is_like(read)
+        return len(read) == 1 and is_same(read[0][1], value) and stays
 
     def _shows(self, member: _Member, value: Any) -> bool:
         return is_same(freeze(member[0].value(_place_of(member), member[1].reader())), value)
+
+    def _is_of_others(self, entries: Iterable[Entry]) -> bool:
+        """Return whether any entry has other persons than the write; an unmarked one has none."""
+        return any(persons_of([entry]) != self._view.subjects for entry in entries)
 
     @staticmethod
     def _live(member: _Member) -> list[Entry]:

@@ -2,7 +2,7 @@
 
 A revoked permission must win against a concurrent grant, however late that arrives. So presence
 (``True``) and removal (``False``) are both entries, and a place with a removal reads as absent. An
-addition supersedes *all* entries that its replica holds, observed or not, since a remaining removal
+addition supersedes *all* removals that its replica holds, observed or not, since a remaining one
 would cancel it; where trust forbids that, the addition is refused. A removal supersedes the
 observed entries and beats the rest.
 
@@ -18,14 +18,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from crdtmem.crdt.datatypes.base import Reader, WriteView
+from crdtmem.crdt.datatypes.additions import put_addition
+from crdtmem.crdt.datatypes.base import ChangeView, Reader, WriteView
 from crdtmem.crdt.entries import Entry, Field, Slot, as_siblings
 from crdtmem.crdt.subjects import persons_of
 from crdtmem.errors import ConditionFailed
 
 
-def put_presence(view: WriteView, field: Field | None = None) -> int:
-    """Stage a presence over all entries of the place; returns its dot.
+def put_presence(view: ChangeView, field: Field | None = None) -> int:
+    """Stage a presence, over all entries of the place if it holds a removal; returns its dot.
 
     Raises ``ConditionFailed`` if the place holds a removal of higher trust.
     """
@@ -33,7 +34,7 @@ def put_presence(view: WriteView, field: Field | None = None) -> int:
     superseded = view.supersede_all(held)
     if any(value is False and dot not in superseded for dot, value, _ in held):
         raise _outranked(view, "removal")
-    return view.put(True, superseded, field)
+    return put_addition(view, view.supersede_all, field)
 
 
 def put_removal(view: WriteView, field: Field | None = None) -> int:

@@ -21,8 +21,10 @@ from typing import Any, ClassVar
 
 from crdtmem.crdt.batch import Segment
 from crdtmem.crdt.codec import STR_ONLY, freeze
+from crdtmem.crdt.datatypes.additions import put_addition
 from crdtmem.crdt.datatypes.base import (
     Call,
+    ChangeView,
     Places,
     Reader,
     Rest,
@@ -95,10 +97,10 @@ class _ElementSet(SlicedType):
         return arguments if (element := held(given)) is given else (element,)
 
     @abstractmethod
-    def add(self, view: WriteView, element: Any) -> int:
+    def add(self, view: ChangeView, element: Any) -> int:
         """Add an element; returns the dot."""
 
-    def update(self, view: WriteView, elements: Any) -> int:
+    def update(self, view: ChangeView, elements: Any) -> int:
         """Add several elements; returns their number. Raises before any is added."""
         if not isinstance(elements, (list, tuple)):
             raise InvalidValue(
@@ -109,7 +111,7 @@ class _ElementSet(SlicedType):
         self.add_each(view, frozen)
         return len(frozen)
 
-    def add_each(self, view: WriteView, elements: list[Any]) -> None:
+    def add_each(self, view: ChangeView, elements: list[Any]) -> None:
         """Put several frozen elements in."""
         for element in elements:
             self.add(view, element)
@@ -146,14 +148,15 @@ class AddWinsSet(_ElementSet):
     code = 8
     operations: ClassVar[Mapping[str, str]] = {**_ElementSet.operations, "prolong": "prolong"}
 
-    def add(self, view: WriteView, element: Any) -> int:
+    def add(self, view: ChangeView, element: Any) -> int:
         """Add an element; returns the dot."""
-        field = element_field(element)
-        return view.put(True, view.supersede(view.slot(field)), field)
+        return put_addition(view, view.supersede, element_field(element))
 
-    def add_each(self, view: WriteView, elements: list[Any]) -> None:
+    def add_each(self, view: ChangeView, elements: list[Any]) -> None:
         """Put several frozen elements in, each once."""
-        view.put_each(dict.fromkeys(map(element_field, elements), True))
+        if not view.put_each(fields := dict.fromkeys(map(element_field, elements), True)):
+            for field in fields:
+                put_addition(view, view.supersede, field)
 
     def remove(self, view: WriteView, element: Any) -> bool:
         """Remove the observed entries of an element; returns whether there were any."""
@@ -175,8 +178,8 @@ class RemoveWinsSet(_ElementSet):
     collectible = True
     expiring = False
 
-    def add(self, view: WriteView, element: Any) -> int:
-        """Add an element, over all entries of it held here; returns the dot.
+    def add(self, view: ChangeView, element: Any) -> int:
+        """Add an element, also over removals that it has not observed; returns the dot.
 
         Raises ``ConditionFailed`` if it was removed with higher trust.
         """

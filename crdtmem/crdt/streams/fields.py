@@ -54,6 +54,11 @@ def fields_of(state: State, place: SpaceKey) -> FieldSlots:
     return {} if table is None else table.slots.get(place[1], {})
 
 
+def is_position(field: object) -> bool:
+    """Return whether a field says where a stream or a group stands, which is no person's data."""
+    return str(field).startswith((BEGIN, GROUP, PROGRESS, LEASES, ATTRIBUTE + OFFSETS))
+
+
 def attributes_of(
     state: State, space: SpaceName, name: str, attributes: Iterable[str]
 ) -> dict[str, Any]:

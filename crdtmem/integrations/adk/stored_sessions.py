@@ -354,8 +354,9 @@ class StoredSession:
                 return
             marked = self._writer.session(about=self._persons)
             with _unless_changed():
-                register = marked.space(self._space).register(_GENERATION)
-                await register.set(generation + 1, expect=counted.observed)
+                async with marked.transaction() as draft:
+                    draft.transaction.add(_unchanged(self._space, _GENERATION, counted))
+                    draft.space(self._space).put(_GENERATION, generation + 1)
                 await _remove(self._writer, self._space, generation)
                 return
 

@@ -265,8 +265,7 @@ class Parts:
         try:
             async with self._begin() as transaction:
                 members = transaction.space(self._space).map(self._key)
-                members.set([LARGE, _WRITES, name], 0, expect=mark.observed)
-                members.remove([LARGE, _WRITES, name])
+                members._do("delete", ([LARGE, _WRITES, name],), expect=mark.observed)
                 members.remove([LARGE, PARTS, name])
         except ConditionFailed:
             return

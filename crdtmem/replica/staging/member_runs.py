@@ -25,6 +25,7 @@ from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import INT_ONLY, SCALARS, STR_ONLY, freeze, pack
 from crdtmem.crdt.datatypes.base import OWN_DOT
 from crdtmem.crdt.datatypes.codes import COUNTER, LOG, MAP, MULTI_VALUE, REGISTER, SET
+from crdtmem.crdt.datatypes.member import lone_name
 from crdtmem.crdt.edits import has_parts
 from crdtmem.crdt.entries import Field, Slot
 from crdtmem.crdt.policy import DEFAULT_POLICY, SYSTEM_SPACE, Policy
@@ -79,6 +80,12 @@ class MemberRun(PutRun):
     def appends(self) -> bool:
         """Whether the run appends to logs."""
         return self.datatype == LOG
+
+    def singly(self) -> Iterator[Operation]:
+        """Yield an operation for each write, if the run adds to sets or updates a map."""
+        for key, field, value in zip(self.keys, self.fields, self.values, strict=True):
+            given = [field] if self.datatype == SET else {lone_name(field or b""): value}
+            yield Operation(self.space, self.datatype, key, "update", (given,), self.options)
 
     def takes(self, step: Operation) -> bool:
         """Return whether the write of an operation fits the run, and there is room for it."""

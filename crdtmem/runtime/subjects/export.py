@@ -171,7 +171,7 @@ async def _past_records(
             and views.vector.covers(version.entry[0])
             and not (version.datatype == FACT and other_of(version.field))
             and _is_shown(replica, version)
-            for record in overwritten_records(*version)
+            for record in overwritten_records(*version[:5])
         )
 
 

@@ -35,6 +35,7 @@ class Logged(NamedTuple):
     key: str
     field: Field | None
     entry: Entry
+    superseded: tuple[int, ...] = ()
 
 
 async def search_log[T](
@@ -78,9 +79,9 @@ def entries_of(record: LogRecord, is_wanted: Choice) -> Iterator[Logged]:
         data = rest[0]
     for segment in chosen_segments(data, is_chosen):
         if segment.values is not None:
-            for dot, key, field, value, _ in segment.deltas():
+            for dot, key, field, value, superseded in segment.deltas():
                 entry = dot, value, segment.stamp
-                yield Logged(segment.space, segment.datatype, key, field, entry)
+                yield Logged(segment.space, segment.datatype, key, field, entry, superseded)
 
 
 def _keys_of(encoded: Any) -> Iterator[str]:

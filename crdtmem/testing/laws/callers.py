@@ -15,10 +15,9 @@ from typing import Any, ClassVar, Final, cast
 
 from crdtmem.api.facts.claim_input import CheckedStatement, Said
 from crdtmem.api.facts.fact import Fact
-from crdtmem.api.settling import BASIS
 from crdtmem.crdt.codec import freeze, pack, thaw
 from crdtmem.crdt.datatypes.fact import CONTENT, content_of
-from crdtmem.crdt.entries import dot_text
+from crdtmem.crdt.entries import BASIS, dot_text
 from crdtmem.crdt.resolvers import EDITS
 from crdtmem.errors import CrdtmemError, InvalidValue
 from crdtmem.replica.read_results import Conflict, describe

@@ -12,9 +12,8 @@ from typing import Any, Final
 
 from hypothesis import strategies as st
 
-from crdtmem.api.settling import BASIS
 from crdtmem.crdt.codec import freeze
-from crdtmem.crdt.entries import SEQUENCE_BITS, Entry, Stamp, dot_text, pack_dot
+from crdtmem.crdt.entries import BASIS, SEQUENCE_BITS, Entry, Stamp, dot_text, pack_dot
 from crdtmem.crdt.units import SECOND_US
 from crdtmem.errors import InvalidValue
 

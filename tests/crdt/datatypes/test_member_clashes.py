@@ -132,13 +132,14 @@ def test_undo_of_a_dict_over_members_restores_them(regions: Regions) -> None:
     assert us.get() == {"hotel": HOTEL}
 
 
-def test_dict_over_members_gives_all_of_them_its_person(regions: Regions) -> None:
+def test_dict_over_members_gives_the_changed_ones_its_person(regions: Regions) -> None:
     _write_hotel(_maps(regions)[0], "members")
     _maps(regions, about=["ada"])[0].set("hotel", HOTEL | {"nights": 3})
     regions.converge()
     regions.sync("eu").erase("ada", reason="asked")
     regions.converge()
-    assert _maps(regions)[1].get() == {}
+    kept = {name: part for name, part in HOTEL.items() if name != "nights"}
+    assert _maps(regions)[1].get() == {"hotel": kept}
 
 
 @pytest.mark.slow
