@@ -17,8 +17,7 @@ import gc
 import logging
 import queue
 import threading
-from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from concurrent import futures
 from contextlib import asynccontextmanager, suppress
 from functools import partial
@@ -30,7 +29,6 @@ from weakref import WeakSet, finalize, ref
 from crdtmem.common.ownership import Owner
 from crdtmem.common.store_urls import is_postgres
 from crdtmem.common.wall_clock import now_us
-from crdtmem.crdt.batch import Batch
 from crdtmem.crdt.table import Table
 from crdtmem.engine import Engine
 from crdtmem.errors import Closed, CrdtmemError, StoreCorrupt
@@ -62,49 +60,6 @@ _IDLE_S: Final = 0.05
 """The time after the last flight from which on a runtime is idle."""
 _GOOD_NEWS: Final = frozenset({"store mended", "clock sane", "eviction_final", "rescued"})
 """Alarms that report a recovery or a completed action, and are logged as information."""
-
-
-class BatchQueue:
-    """A bounded queue of published batches, for one consumer.
-
-    A full queue drops its oldest batches, and ``missed`` counts their deltas. The consumer must
-    then read the state again, or replay from its last context.
-    """
-
-    def __init__(self, limit_batches: int = 10_000) -> None:
-        self._queue: deque[Batch] = deque()
-        self._limit = limit_batches
-        self._event = asyncio.Event()
-        self._closed = False
-        self.missed = 0
-
-    def close(self) -> None:
-        """Close the queue: ``next`` raises ``Closed`` after the last queued batch."""
-        self._closed = True
-        self._event.set()
-
-    def push(self, batches: Iterable[Batch]) -> None:
-        """Add published batches."""
-        for batch in batches:
-            if len(self._queue) >= self._limit:
-                self.missed += self._queue.popleft().header.count
-            self._queue.append(batch)
-        self._event.set()
-
-    async def next(self) -> Batch:
-        """Wait for the next published batch, and return it."""
-        while not self._queue:
-            if self._closed:
-                raise Closed("this subscription has ended", hint="open another")
-            self._event.clear()
-            await self._event.wait()
-        return self._queue.popleft()
-
-    def pending(self) -> list[Batch]:
-        """Remove and return all queued batches."""
-        batches = list(self._queue)
-        self._queue.clear()
-        return batches
 
 
 class StoreWorker(Protocol):

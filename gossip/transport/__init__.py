@@ -1,4 +1,1 @@
-"""Transports for datagrams and exchanges: sockets, and memory for tests.
-
-All implement the protocol ``base.Transport``, and pass the same conformance tests.
-"""
+"""Transports for datagrams and exchanges: ``base.Transport`` is the protocol."""

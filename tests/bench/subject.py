@@ -21,11 +21,10 @@ from crdtmem.crdt.version_vector import Context
 from crdtmem.memory.memory import Memory
 from crdtmem.replication.framing import encode_frame
 from crdtmem.replication.messages import Batches
-from crdtmem.runtime.asyncio_runtime import BatchQueue
 from crdtmem.runtime.process_tuning import own_process
 from tests.bench.clocks import Timing, timed
 from tests.bench.shapes import Shape
-from tests.support.batches import listen
+from tests.support.batches import BatchQueue, listen
 
 COMMITTERS = 64
 SPACE = ("bench",)

@@ -24,10 +24,10 @@ from gossip.effects import (
 )
 from gossip.errors import TransportError
 from gossip.messages import State
-from gossip.transport.memory import MemoryTransport, Network
 from gossip.transport.sockets import Sockets
 from gossip.wire.keyring import Keyring
 from tests.gossip.members import QUICK, LiveMember, plain_streams
+from tests.gossip.transport.memory_transport import MemoryTransport, Network
 from tests.support.waiting import Scenario, eventually
 
 

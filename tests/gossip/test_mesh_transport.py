@@ -26,7 +26,6 @@ from gossip.effects import Effect, Warn
 from gossip.errors import Malformed, Rejected, TransportError
 from gossip.pool.shared_state import Counters
 from gossip.transport.base import Exchanged, split_address
-from gossip.transport.memory import MemoryTransport, Network
 from gossip.transport.resolver import Resolver
 from gossip.transport.sockets import Sockets
 from gossip.wire.field_checks import address
@@ -36,6 +35,7 @@ from gossip.wire.packet_codec import decode_packet
 from gossip.wire.sealed_datagrams import Seal
 from gossip.wire.sealed_streams import SALT_BYTES, StreamSeal
 from tests.gossip.plain_frames import PlainFrames
+from tests.gossip.transport.memory_transport import MemoryTransport, Network
 from tests.gossip.transport.transport_sites import Listener
 from tests.support.waiting import PATIENCE_S, eventually
 

@@ -19,8 +19,7 @@ from crdtmem.errors import (
     UnknownName,
 )
 from crdtmem.memory.memory import Memory
-from crdtmem.runtime.asyncio_runtime import BatchQueue
-from tests.support.batches import listen
+from tests.support.batches import BatchQueue, listen
 from tests.support.memories import (
     REGISTER,
     fresh_url,

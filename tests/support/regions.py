@@ -13,8 +13,7 @@ from crdtmem.crdt.batch import decode_batch
 from crdtmem.crdt.datatypes import NESTED
 from crdtmem.crdt.version_vector import Context
 from crdtmem.memory.memory import Memory
-from crdtmem.runtime.asyncio_runtime import BatchQueue
-from tests.support.batches import listen
+from tests.support.batches import BatchQueue, listen
 from tests.support.kernel_node import snapshot_of
 
 

@@ -11,9 +11,9 @@ from typing import Any
 import uvloop
 
 from gossip.transport.base import Transport
-from gossip.transport.memory import MemoryTransport, Network
 from gossip.transport.sockets import Sockets
 from tests.gossip.plain_frames import PlainFrames
+from tests.gossip.transport.memory_transport import MemoryTransport, Network
 from tests.support.waiting import Scenario
 
 

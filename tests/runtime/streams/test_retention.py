@@ -12,11 +12,11 @@ from crdtmem.crdt.codec import pack
 from crdtmem.crdt.entries import pack_dot
 from crdtmem.crdt.streams.event import EventRow, event_of, received_row
 from crdtmem.crdt.version_vector import VersionVector
-from crdtmem.runtime.asyncio_runtime import BatchQueue
 from crdtmem.runtime.maintenance import _read_for_peer
 from crdtmem.runtime.streams import retention
 from crdtmem.runtime.streams.retention import ANSWER_DAYS, CutSearch, EventLimits, Retention
 from crdtmem.store.memory_disk import MemoryDisk
+from tests.support.batches import BatchQueue
 from tests.support.inside import cluster, run
 from tests.support.memories import fresh_url, with_memory
 from tests.support.stream_events import published, rows_of
