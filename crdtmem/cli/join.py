@@ -169,9 +169,8 @@ def join_command(
     it from every folder.
 
     If that store already has memories, they are listed, and after a confirmation copied into the
-    cluster. A value that differs from the cluster's becomes a conflict, in which the copy leads
-    even if it is older. Data of persons whom the cluster has erased since is skipped. The former
-    store stays as a backup.
+    cluster, except for data of persons whom that has erased since. A differing value becomes a
+    conflict, in which the copy leads even if it is older. The former store stays as a backup.
 
     Guide: docs/operation.md.
     """
