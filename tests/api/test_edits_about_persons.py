@@ -318,7 +318,7 @@ ADDITIONS = {
         ([(), "alice", "alice"], ["alice", "bob"]),
         (["bob", "alice"], ["alice"]),
         (["alice", "bob"], ["alice"]),
-        (["alice", ()], ["alice", "bob"]),
+        (["alice", ()], []),
         (["alice", "bob", ()], ["alice", "bob"]),
     ],
 )
