@@ -104,12 +104,15 @@ async def latest_fork(
 
 async def conflicts_of_fork(visit: Visit) -> list[Conflict]:
     """Return the conflicts of the visited thread and of its subgraphs."""
-    root, found = visit.space[0], []
+    root, conflicts = visit.space[0], list[Conflict]()
     for kind in (THREADS, CHANNELS):
-        begun = (root, kind, visit.key), DATATYPES["map"].code, "", None
-        listed, _ = await visit.items("conflicts", None, begun, _CONFLICTS)
-        found += [one for one in listed if one.space[1:2] == (kind,)]
-    return [one for one in found if forked_thread(one) == (root, visit.key)]
+        prefix = root, kind, visit.key
+        after = prefix, DATATYPES["map"].code, "", None
+        # A page also ends at its size in bytes, which a few large writes reach.
+        while after and after[0][:3] == prefix and len(conflicts) < _CONFLICTS:
+            listed, after = await visit.items("conflicts", None, after, _CONFLICTS)
+            conflicts += [conflict for conflict in listed if conflict.space[:3] == prefix]
+    return [conflict for conflict in conflicts if forked_thread(conflict) == (root, visit.key)]
 
 
 def clashes_in(conflicts: Sequence[Conflict]) -> list[tuple[str, Leaf]]:
