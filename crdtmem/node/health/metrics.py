@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from prometheus_client import GCCollector, PlatformCollector, ProcessCollector
@@ -93,27 +94,26 @@ class _NodeCollector(Collector):
 
     def _node_metrics(self) -> Iterator[Metric]:
         node, settings = self._node, self._node.settings
-        labels = {
-            "version": __version__, "cluster": settings.cluster, "region": settings.region,
-            "node": settings.node_name, "replica": f"{node.memory.replica_id:016x}",
-        }  # fmt: skip
-        yield _gauge("crdtmem_node_info", "The node; always 1.", [(labels, 1)])
+        names = settings.cluster, settings.region, settings.node_name
+        yield _gauge(
+            "crdtmem_node_info",
+            "The node; always 1.",
+            "version cluster region node replica",
+            [(__version__, *names, f"{node.memory.replica_id:016x}", 1)],
+        )
         shard = node.shards.shard
         yield _gauge(
             "crdtmem_shard_map_version",
             "The newest version of the file of shards that the node goes by; none without shards.",
-            []
-            if shard is None
-            else [({"shard": str(shard.number)}, node.shards.map(shard).version)],
+            "shard",
+            [] if shard is None else [(str(shard.number), node.shards.map(shard).version)],
         )
-        alarms = [alarm.finding for alarm in node.health.board.standing.values()]
+        findings = [alarm.finding for alarm in node.health.board.standing.values()]
         yield _gauge(
             "crdtmem_alarm",
             "Standing alarms; 1 while an alarm stands.",
-            [
-                ({"name": one.name, "severity": one.severity, "subject": one.subject}, 1)
-                for one in alarms
-            ],
+            "name severity subject",
+            [(finding.name, finding.severity, finding.subject, 1) for finding in findings],
         )
 
     def _member_metrics(self) -> Iterator[Metric]:
@@ -122,7 +122,8 @@ class _NodeCollector(Collector):
         yield _gauge(
             "crdtmem_members",
             "Members of the cluster, by their state as this node sees it.",
-            [({"state": state}, states.count(state)) for state in _STATES],
+            "state",
+            [(state, states.count(state)) for state in _STATES],
         )
         # Each peer needs a label of its own, and a replaced member has the name of its successor.
         named = [
@@ -131,10 +132,8 @@ class _NodeCollector(Collector):
             if not row["here"]
         ]
         for name, field, unit, text in _PEER_GAUGES:
-            figures = [
-                ({"peer": peer}, row[field] / unit) for peer, row in named if row[field] is not None
-            ]
-            yield _gauge(f"crdtmem_{name}", text, figures)
+            figures = [(peer, row[field] / unit) for peer, row in named if row[field] is not None]
+            yield _gauge(f"crdtmem_{name}", text, "peer", figures)
 
     def _work_metrics(self) -> Iterator[Metric]:
         node = self._node
@@ -156,32 +155,26 @@ class _NodeCollector(Collector):
         yield _counter(
             "crdtmem_requests",
             "Requests of clients.",
-            [
-                ({"face": name, "operation": operation}, count)
-                for name, requests, _ in faces
-                for operation, count in requests.items()
-            ],
+            "face operation",
+            [(name, *counted) for name, requests, _ in faces for counted in requests.items()],
         )
         yield _counter(
             "crdtmem_request_errors",
             "Requests that were answered with an error.",
-            [
-                ({"face": name, "code": code}, count)
-                for name, _, errors in faces
-                for code, count in errors.items()
-            ],
+            "face code",
+            [(name, *counted) for name, _, errors in faces for counted in errors.items()],
         )
-        yield _counter(
+        yield CounterMetricFamily(
             "crdtmem_refused",
             "Requests refused because a limit of admission was reached.",
-            [({}, node.admission.status()["refused"])],
+            node.admission.status()["refused"],
         )
-        refused = node.admission.connections_refused
         yield _counter(
             "crdtmem_connections_refused",
             "Connections of clients refused because as many as a setting allows were open.",
+            "setting",
             [
-                ({"setting": setting}, refused[setting])
+                (setting, node.admission.connections_refused[setting])
                 for setting in ("admission.connections", "http.connections", "kafka.connections")
             ],
         )
@@ -237,59 +230,55 @@ class _NodeCollector(Collector):
         ]  # fmt: skip
         for name, text, value in figures:
             if value is not None:
-                yield _gauge(f"crdtmem_{name}", text, [({}, value)])
+                yield GaugeMetricFamily(f"crdtmem_{name}", text, value)
 
     def _index_metrics(self) -> Iterator[Metric]:
         memory = self._node.memory
-        engine, usage = memory.engine, memory.search_service.usage()
-        shares = engine.replica.census.greatest_shares()
+        usage = memory.search_service.usage()
         yield _gauge(
             "crdtmem_quota_used_ratio",
             "The highest share of a quota that any space has used.",
-            [({"quota": counted}, share) for counted, share in shares.items()],
+            "quota",
+            memory.engine.replica.census.greatest_shares().items(),
         )
         yield _gauge(
             "crdtmem_index_backlog",
             "Published facts, or changes of keys, that are not in the index yet.",
-            [
-                ({"index": "recall"}, memory.recall_indexer.backlog),
-                ({"index": "history"}, memory.histories.backlog),
-            ],
+            "index",
+            [("recall", memory.recall_indexer.backlog), ("history", memory.histories.backlog)],
         )
         yield _counter(
             "crdtmem_recall_questions",
             "Questions to recall, by whether a cached answer was valid.",
-            [({"cache": "hit"}, usage.hits), ({"cache": "miss"}, usage.misses)],
+            "cache",
+            [("hit", usage.hits), ("miss", usage.misses)],
         )
 
 
 def _history_metrics(node: NodeParts) -> Iterator[Metric]:
     """Yield the metrics of the history; they have no samples until the node has read it."""
     own = held_history(node, members_of(node)).of_member(node.memory.replica_id)
-    known = [] if own is None else [own]
+    spans = [] if own is None else [("node", own), ("cluster", own["cluster"])]
     yield _gauge(
         "crdtmem_history_since_timestamp_seconds",
         "Since when this node, or the members that answer, hold an unbroken history.",
-        [
-            ({"of": name}, held["since_us"] / 1e6)
-            for one in known
-            for name, held in (("node", one), ("cluster", one["cluster"]))
-        ],
+        "of",
+        [(name, held["since_us"] / 1e6) for name, held in spans],
     )
-    yield _gauge(
+    yield GaugeMetricFamily(
         "crdtmem_history_gap_changes",
         "Changes that the gaps of this node's history still lack.",
-        [({}, one["lacking_changes"]) for one in known],
+        None if own is None else own["lacking_changes"],
     )
-    yield _gauge(
+    yield GaugeMetricFamily(
         "crdtmem_history_scarce_changes",
         "Changes in a gap of any member that fewer than two answering members hold.",
-        [({}, sum(period["changes"] for period in one["cluster"]["scarce"])) for one in known],
+        None if own is None else sum(period["changes"] for period in own["cluster"]["scarce"]),
     )
-    yield _counter(
+    yield CounterMetricFamily(
         "crdtmem_history_fetched_bytes",
         "History that this node has fetched from other members.",
-        [({}, node.history.progress()["fetched_bytes"])],
+        node.history.progress()["fetched_bytes"],
     )
 
 
@@ -297,7 +286,8 @@ def _packing_metrics(status: dict[str, Any]) -> Iterator[Metric]:
     yield _gauge(
         "crdtmem_tables",
         "Tables, each one datatype of one space, by whether they are packed.",
-        [({"form": form}, status[f"{form}_tables"]) for form in ("unpacked", "packed")],
+        "form",
+        [(form, status[f"{form}_tables"]) for form in ("unpacked", "packed")],
     )
     for name, text in (
         ("allowance_bytes", "Memory for unpacked tables; less while the node is short of memory."),
@@ -305,33 +295,38 @@ def _packing_metrics(status: dict[str, Any]) -> Iterator[Metric]:
         ("packed_bytes", "Size of the chunks of packed tables."),
         ("shelf_bytes", "Size of the chunks that lie on disk."),
     ):
-        yield _gauge(f"crdtmem_{name}", text, [({}, status[name] or 0)])
+        yield GaugeMetricFamily(f"crdtmem_{name}", text, status[name] or 0)
     yield _counter(
         "crdtmem_table_uses",
         "Uses of idle tables: a hit was in line to be packed, a miss had to be unpacked.",
-        [({"result": "hit"}, status["hits"]), ({"result": "miss"}, status["misses"])],
+        "result",
+        [("hit", status["hits"]), ("miss", status["misses"])],
     )
-    yield _counter(
+    yield CounterMetricFamily(
         "crdtmem_shelf_failures",
         "Chunks that stayed in memory, because the disk of the shelf was full or failed.",
-        [({}, status["shelf_failures"])],
+        status["shelf_failures"],
     )
 
 
 def _footprint_metrics(footprint: dict[str, Any]) -> Iterator[Metric]:
     for where, text in (("disk", "The node's data on disk"), ("memory", "Memory of the process")):
-        kinds = [({"kind": kind}, size) for kind, size in footprint[where].items()]
-        yield _gauge(f"crdtmem_{where}_held_bytes", f"{text}, by kind; estimated.", kinds)
+        yield _gauge(
+            f"crdtmem_{where}_held_bytes",
+            f"{text}, by kind; estimated.",
+            "kind",
+            footprint[where].items(),
+        )
     rate, days = footprint["growth_bytes_per_day"], footprint["days_until_full"]
-    yield _gauge(
+    yield GaugeMetricFamily(
         "crdtmem_disk_growth_bytes_per_second",
         "Growth of the node's data on disk within the last day.",
-        [] if rate is None else [({}, rate / _DAY_S)],
+        None if rate is None else rate / _DAY_S,
     )
-    yield _gauge(
+    yield GaugeMetricFamily(
         "crdtmem_disk_until_full_seconds",
         "Time until the disk of the store is full at that rate; none if the data does not grow.",
-        [] if days is None else [({}, days * _DAY_S)],
+        None if days is None else days * _DAY_S,
     )
 
 
@@ -339,31 +334,32 @@ def _task_metrics(counts: Counter[str]) -> Iterator[Metric]:
     yield _gauge(
         "crdtmem_tasks",
         "Tasks of all spaces, by state. Every node counts those of the whole cluster.",
-        [({"state": state}, counts[state]) for state in TASK_STATES],
+        "state",
+        [(state, counts[state]) for state in TASK_STATES],
     )
-    yield _gauge(
-        "crdtmem_tasks_delayed", "Waiting tasks that are not due yet.", [({}, counts["delayed"])]
+    yield GaugeMetricFamily(
+        "crdtmem_tasks_delayed", "Waiting tasks that are not due yet.", counts["delayed"]
     )
-    yield _gauge(
+    yield GaugeMetricFamily(
         "crdtmem_task_oldest_wait_seconds",
         "How long the oldest task that is due has waited for a worker.",
-        [({}, counts["oldest_ms"] / 1e3)],
+        counts["oldest_ms"] / 1e3,
     )
 
 
-def _gauge(
-    name: str, text: str, samples: Iterable[tuple[dict[str, str], float]]
-) -> GaugeMetricFamily:
-    family = GaugeMetricFamily(name, text)
-    for labels, value in samples:
-        family.add_sample(name, labels, value)
+def _labelled(
+    kind: type[GaugeMetricFamily | CounterMetricFamily],
+    name: str,
+    text: str,
+    labels: str,
+    rows: Iterable[tuple[Any, ...]],
+) -> Metric:
+    """Return a metric with a sample for each row: the values of the ``labels``, then a number."""
+    family = kind(name, text, labels=labels.split())
+    for *values, number in rows:
+        family.add_metric(values, number)
     return family
 
 
-def _counter(
-    name: str, text: str, samples: Iterable[tuple[dict[str, str], float]]
-) -> CounterMetricFamily:
-    family = CounterMetricFamily(name, text)
-    for labels, value in samples:
-        family.add_sample(f"{name}_total", labels, value)
-    return family
+_gauge: Final = partial(_labelled, GaugeMetricFamily)
+_counter: Final = partial(_labelled, CounterMetricFamily)
