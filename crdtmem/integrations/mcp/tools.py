@@ -294,6 +294,11 @@ def _graph(name: str, result: str = "") -> Run:
 # ------------------------------------------------------------------ the memory's tools
 
 
+def _filled(**fields: Any) -> dict[str, Any]:
+    """Return the optional fields of a result without those that are empty or false."""
+    return {name: value for name, value in fields.items() if value}
+
+
 def _shown(fact: Fact) -> dict[str, Any]:
     """Return what a model needs to know of a fact."""
     is_observation = OBSERVATION in fact.tags
@@ -312,19 +317,18 @@ def _shown(fact: Fact) -> dict[str, Any]:
             }
             for claim in conflict.claims
         ]
-    if later := later_claims(fact)[:MOST_QUOTED]:
-        shown["later"] = [
-            {"text": _claim_text(one, is_observation=is_observation), **_period(one)}
-            for one in later
-        ]
-    shown |= _period(fact)
-    if fact.replaced_by:
-        shown["replaced_by"] = [*fact.replaced_by]
-    if changes := [one for one in changes_of(fact).values() if str(one)]:
-        shown["now"] = [{"text": str(one), **_author_and_time(one)} for one in changes]
-    if fact.kind:
-        shown["kind"] = fact.kind
-    return shown
+    later = [
+        {"text": _claim_text(claim, is_observation=is_observation), **_period(claim)}
+        for claim in later_claims(fact)[:MOST_QUOTED]
+    ]
+    now = [
+        {"text": str(change), **_author_and_time(change)}
+        for change in changes_of(fact).values()
+        if str(change)
+    ]
+    return shown | _filled(
+        later=later, **_period(fact), replaced_by=[*fact.replaced_by], now=now, kind=fact.kind
+    )
 
 
 def _period(claim: Claim) -> dict[str, str]:
@@ -350,7 +354,7 @@ def _author_and_time(claim: Any) -> dict[str, Any]:
 def _listed(name: str, facts: Sequence[Fact], *, more: bool) -> dict[str, Any]:
     """Return a list of facts, which says if there are more than it shows."""
     shown = _truncate_texts([_shown(fact) for fact in facts])
-    return {name: shown, **({"more": True} if more else {})}
+    return {name: shown, **_filled(more=more)}
 
 
 def _truncate_texts(
@@ -386,7 +390,7 @@ def _within_tokens(shown: list[dict[str, Any]], *, more: bool = False) -> dict[s
         left -= size(memory)
         if left < 0:
             return {"memories": shown[:at], "more": True}
-    return {"memories": shown, **({"more": True} if more else {})}
+    return {"memories": shown, **_filled(more=more)}
 
 
 async def _remember(caller: ToolContext, given: Any) -> Any:
@@ -417,8 +421,8 @@ async def _forget(caller: ToolContext, given: Any) -> Any:
 
 def _outcome(done: Remembered) -> dict[str, Any]:
     """Return the outcome of a write, with the reason if it is not what was asked for."""
-    notes = {"reason": done.reason, "linked": [*done.linked]}
-    return {"id": done.id, "action": done.action} | {name: v for name, v in notes.items() if v}
+    notes = _filled(reason=done.reason, linked=[*done.linked])
+    return {"id": done.id, "action": done.action, **notes}
 
 
 async def _recall(caller: ToolContext, given: Any) -> Any:
@@ -429,10 +433,8 @@ async def _recall(caller: ToolContext, given: Any) -> Any:
             facts = await place._stored().ruled(partial(with_changes, facts))
         return _within_tokens([*map(_shown, facts)], more=newest.after is not None)
     found = await caller.facts.recall(given.question, count=given.count)
-    marks: list[dict[str, Any]] = [{"weak": True} if hit.weak else {} for hit in found.hits]
-    shown = [_shown(hit.fact) for hit in found.hits]
-    marked = [{**one, **mark} for one, mark in zip(shown, marks, strict=True)]
-    return {**_within_tokens(marked), **_degradation(found)}
+    shown = [_shown(hit.fact) | _filled(weak=hit.weak) for hit in found.hits]
+    return {**_within_tokens(shown), **_degradation(found)}
 
 
 async def _prompt(caller: ToolContext, given: Any) -> Any:
@@ -444,13 +446,13 @@ async def _prompt(caller: ToolContext, given: Any) -> Any:
     made = await caller.facts.prompt(
         given.messages, conversation=given.conversation, budget_tokens=given.budget_tokens
     )
-    notes = {"standing_left_out": made.standing_left_out, "degraded": made.degraded}
-    return {"text": made.text, **{name: note for name, note in notes.items() if note}}
+    notes = _filled(standing_left_out=made.standing_left_out, degraded=made.degraded)
+    return {"text": made.text, **notes}
 
 
 def _degradation(found: Recalled) -> dict[str, str]:
     """Return a note if a search may have missed memories, so that the agent concludes nothing."""
-    return {"degraded": found.degraded} if found.degraded else {}
+    return _filled(degraded=found.degraded)
 
 
 async def _history(caller: ToolContext, given: Any) -> Any:
@@ -471,8 +473,7 @@ async def _history(caller: ToolContext, given: Any) -> Any:
             }
             for version in versions[-_MOST_LISTED:]
         ],
-        **({"more": True} if len(versions) > _MOST_LISTED else {}),
-        **({"incomplete": note} if note else {}),
+        **_filled(more=len(versions) > _MOST_LISTED, incomplete=note),
     }
 
 
@@ -481,7 +482,7 @@ async def _conflicts(caller: ToolContext, _: Any) -> Any:
     result = _listed("conflicts", found.facts, more=found.after is not None)
     left = _LETTERS - len(str(result))
     values, has_more = await caller.values.listed(_MOST_LISTED, left)
-    return result | ({"values": values} if values else {}) | ({"more": True} if has_more else {})
+    return result | _filled(values=values, more=has_more)
 
 
 async def _settle(caller: ToolContext, given: Any) -> Any:
@@ -511,8 +512,10 @@ async def _as_of(caller: ToolContext, given: Any) -> Any:
 
 
 async def _log_event(caller: ToolContext, given: Any) -> Any:
-    named = {"kind": given.kind, "key": given.about, "answers": given.answers}
-    return {"id": (await caller.streams[0].publish(given.text, **named)).dot}
+    event = await caller.streams[0].publish(
+        given.text, kind=given.kind, key=given.about, answers=given.answers
+    )
+    return {"id": event.dot}
 
 
 async def _events(caller: ToolContext, given: Any) -> Any:
@@ -527,8 +530,7 @@ async def _events(caller: ToolContext, given: Any) -> Any:
             "text": str(event.value),
             "by": event.author or event.region,
             "at": as_text(event.at_us),
-            **({"about": event.key} if event.key else {}),
-            **({"answers": event.answers} if event.answers else {}),
+            **_filled(about=event.key, answers=event.answers),
         }
         for event in events
         if event.at_us >= since_us and given.kind in ("", event.kind)
@@ -540,8 +542,13 @@ async def _events(caller: ToolContext, given: Any) -> Any:
 
 
 async def _add_task(caller: ToolContext, given: Any) -> Any:
-    options = {"kind": given.kind, "priority": given.priority, "key": given.key}
-    task = await caller.tasks.own.add(given.task, delay_ms=given.delay_minutes * 60_000, **options)
+    task = await caller.tasks.own.add(
+        given.task,
+        delay_ms=given.delay_minutes * 60_000,
+        kind=given.kind,
+        priority=given.priority,
+        key=given.key,
+    )
     if task.is_new:
         return {"id": task.id, "added": True}
     reason = f"nothing was added: a task with this key exists, and is {task.state}"
@@ -557,8 +564,7 @@ async def _task_status(caller: ToolContext, given: Any) -> Any:
         raise UnknownName(f"there is no task {given.id!r:.60}", hint="take an id from add_task")
     if given.wait_seconds:
         task = await tasks.wait(task, timeout_ms=given.wait_seconds * 1_000)
-    named = {"worker": task.worker, "error": task.error}
-    status = {"state": task.state, **{name: text for name, text in named.items() if text}}
+    status = {"state": task.state, **_filled(worker=task.worker, error=task.error)}
     if task.state != "done":
         return status
     (shown,) = _truncate_texts([{"text": str(task.result)}], "`crdtmem tasks wait` shows all")
@@ -581,9 +587,8 @@ async def _claim_task(caller: ToolContext, given: Any) -> Any:
     task = await caller.tasks.claim(given.kinds, given.minutes * 60_000)
     if task is None:
         return {"task": None}
-    failed = {"failed_before": task.error} if task.error else {}
     # The claim comes first, since a client may cut a long answer.
-    return {"claim": str(task), **failed, "task": task.value}
+    return {"claim": str(task), **_filled(failed_before=task.error), "task": task.value}
 
 
 async def _finish_task(caller: ToolContext, given: Any) -> Any:
