@@ -129,15 +129,27 @@ def _framed(parts: list[bytes]) -> bytes:
     return b"".join([_I32.pack(sum(map(len, parts))), *parts])
 
 
-def _runs(fields: tuple[Field, ...], version: int) -> Iterator[tuple[list[Field], str]]:
-    """Yield a version's fields: adjacent numbers with their format, others alone and with none."""
+def _steps(
+    fields: tuple[Field, ...],
+    version: int,
+    flexible: bool,
+    of_value: Callable[..., Any],
+    of_sized: Callable[..., Any],
+) -> Iterator[tuple[Any, Any]]:
+    """Yield the steps that read or write a version's fields.
+
+    Adjacent numbers are one step: their names and their ``Struct``. Any other field has its name,
+    and the function that ``of_sized`` makes for it; ``of_value`` makes that of an array's items.
+    """
     present = (field for field in fields if version in field.versions)
     for numbers, run in groupby(present, lambda f: not f.is_array and f.kind in _NUMBERS):
-        group = list(run)
         if numbers:
-            yield group, ">" + "".join(_NUMBERS[str(field.kind)] for field in group)
+            formats = {field.name: _NUMBERS[str(field.kind)] for field in run}
+            yield [*formats], struct.Struct(">" + "".join(formats.values()))
         else:
-            yield from (([field], "") for field in group)
+            for name, kind, is_array, nullable_from, *_ in run:
+                item = of_value(kind, version, flexible) if is_array else None
+                yield name, of_sized(kind, item, flexible, nullable=version >= nullable_from)
 
 
 # ------------------------------------------------------------------ reading
@@ -239,16 +251,7 @@ def _sized_reader(kind: object, item: _Read | None, flexible: bool, *, nullable:
 def _structure_reader(fields: tuple[Field, ...], version: int, flexible: bool) -> _Read:
     defaults = {field.name: field.default for field in fields}
     absent_arrays = [f.name for f in fields if f.is_array and version not in f.versions]
-    steps: list[tuple[Any, Any]] = []
-    for run, numbers in _runs(fields, version):
-        if numbers:
-            steps.append(([field.name for field in run], struct.Struct(numbers)))
-        else:
-            name, kind, is_array, nullable_from, *_ = run[0]
-            item = _value_reader(kind, version, flexible) if is_array else None
-            steps.append(
-                (name, _sized_reader(kind, item, flexible, nullable=version >= nullable_from))
-            )
+    steps = [*_steps(fields, version, flexible, _value_reader, _sized_reader)]
 
     def read(source: _Source) -> dict[str, Any]:
         values = defaults.copy()
@@ -315,16 +318,7 @@ def _sized_writer(kind: object, item: _Write | None, flexible: bool, *, nullable
 
 def _structure_writer(fields: tuple[Field, ...], version: int, flexible: bool) -> _Write:
     defaults = {field.name: field.default for field in fields}
-    steps: list[tuple[Any, Any]] = []
-    for run, numbers in _runs(fields, version):
-        if numbers:
-            steps.append(([field.name for field in run], struct.Struct(numbers).pack))
-        else:
-            name, kind, is_array, nullable_from, *_ = run[0]
-            item = _value_writer(kind, version, flexible) if is_array else None
-            steps.append(
-                (name, _sized_writer(kind, item, flexible, nullable=version >= nullable_from))
-            )
+    steps = [*_steps(fields, version, flexible, _value_writer, _sized_writer)]
 
     def write(parts: list[bytes], given: Mapping[str, Any]) -> None:
         values = {**defaults, **given}
@@ -334,7 +328,9 @@ def _structure_writer(fields: tuple[Field, ...], version: int, flexible: bool) -
             if type(names) is str:
                 step(parts, values[names])
             else:
-                parts.append(step(*[defaults[n] if (v := values[n]) is None else v for n in names]))
+                parts.append(
+                    step.pack(*[defaults[n] if (v := values[n]) is None else v for n in names])
+                )
         if flexible:
             parts.append(b"\0")
 
