@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
 from functools import partial
-from itertools import count
+from itertools import count, product
 from operator import itemgetter
 from typing import Final, Protocol
 from zlib import crc32
@@ -137,6 +137,12 @@ class Link:
             if self.bursting and self.random.random() < self.burst_loss:
                 return True
         return bool(self.loss) and self.random.random() < self.loss
+
+    def corrupted(self, data: bytes) -> bytes:
+        """Return bytes with one random bit flipped."""
+        changed = bytearray(data)
+        changed[self.random.randrange(len(data))] ^= 1 << self.random.randrange(8)
+        return bytes(changed)
 
     def queued_us(self, now_us: int) -> int:
         """Return how long new bytes would wait for those before them."""
@@ -302,23 +308,19 @@ class Network:
 
     def cut(self, here: Iterable[str], there: Iterable[str], *, one_way: bool = False) -> None:
         """Block traffic from one group to the other, and back unless ``one_way``."""
-        there = list(there)
-        for a in here:
-            for b in there:
-                if a != b:
-                    self.link(a, b).cut = True
-                    if not one_way:
-                        self.link(b, a).cut = True
-                    self.trace.note(self.kernel.now_us, "cut", a, b, int(one_way))
+        for a, b in product(here, there):
+            if a != b:
+                self.link(a, b).cut = True
+                if not one_way:
+                    self.link(b, a).cut = True
+                self.trace.note(self.kernel.now_us, "cut", a, b, int(one_way))
 
     def heal(self, here: Iterable[str], there: Iterable[str]) -> None:
         """Unblock traffic between two groups, both ways."""
-        there = list(there)
-        for a in here:
-            for b in there:
-                if a != b and (self.link(a, b).cut or self.link(b, a).cut):
-                    self.link(a, b).cut = self.link(b, a).cut = False
-                    self.trace.note(self.kernel.now_us, "heal", a, b)
+        for a, b in product(here, there):
+            if a != b and (self.link(a, b).cut or self.link(b, a).cut):
+                self.link(a, b).cut = self.link(b, a).cut = False
+                self.trace.note(self.kernel.now_us, "heal", a, b)
         self.flush()
 
     def flush(self) -> None:
@@ -350,15 +352,10 @@ class Network:
         """Break the open streams between two machines, and notify both ends at once."""
         for stream in list(self.streams.values()):
             if stream.open and (stream.owner_name, stream.peer_name) == (here, there):
-                other = stream.other
-                for end in (stream, other):
+                for end in (stream, stream.other):
                     if end._pipe.socket is not None:
                         end._pipe.socket.vanish()
-                    if end.open:
-                        end.open = False
-                        self._ended(end)
-                        if end.owner.accepts:
-                            end.owner.lost(end)
+                    self._lose(end)
 
     # ------------------------------------------------------------------ streams
 
@@ -481,11 +478,7 @@ class Network:
     def _deliver(self, stream: Stream, pipe: _Pipe, data: bytes | None) -> None:
         link, other = pipe.link, stream.other
         if data is None:
-            if other.open:
-                other.open = False
-                self._ended(other)
-                if other.owner.accepts:
-                    other.owner.lost(other)
+            self._lose(other)
             return
         pipe.unread_bytes -= len(data)
         link.carried_bytes += len(data)
@@ -522,10 +515,16 @@ class Network:
         if chance.random() < link.duplicate:
             pieces.append(data)
         if data and chance.random() < link.corrupt:
-            at = chance.randrange(len(data))
-            flipped = data[at] ^ (1 << chance.randrange(8))
-            pieces[0] = data[:at] + bytes((flipped,)) + data[at + 1 :]
+            pieces[0] = link.corrupted(data)
         return pieces
+
+    def _lose(self, stream: Stream) -> None:
+        """End a stream that is still open, and notify its machine."""
+        if stream.open:
+            stream.open = False
+            self._ended(stream)
+            if stream.owner.accepts:
+                stream.owner.lost(stream)
 
     def _ended(self, stream: Stream) -> None:
         self.streams.pop(stream.number, None)
@@ -547,8 +546,7 @@ class Network:
         size = len(data) + (_UDP_HEADER_BYTES if link.has_congestion else 0)
         chance = link.random
         if link.corrupt and data and chance.random() < link.corrupt:
-            at = chance.randrange(len(data))
-            data = data[:at] + bytes((data[at] ^ (1 << chance.randrange(8)),)) + data[at + 1 :]
+            data = link.corrupted(data)
         copies = 2 if link.duplicate and chance.random() < link.duplicate else 1
         if link.replay and chance.random() < link.replay:
             self.kernel.after(

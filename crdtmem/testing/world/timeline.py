@@ -79,7 +79,9 @@ class _Sheet:
         return self.top + len(self.lanes) * _LANE
 
     def bar(self, lane: str, begins_us: int, ends_us: int, kind: str, words: str) -> None:
-        """Draw a bar on a lane."""
+        """Draw a bar on a lane, if the sheet has that lane."""
+        if lane not in self.lanes:
+            return
         x, width = self.x(begins_us), self.x(ends_us) - self.x(begins_us)
         self.parts.append(
             f'<rect class="{kind}" x="{x}" y="{self.y(lane) - 9}" width="{max(1.0, width):.1f}" '
@@ -147,16 +149,13 @@ def _draw_lanes(sheet: _Sheet, regions: Mapping[str, str]) -> None:
 def _draw_spans(sheet: _Sheet, records: Iterable[Record]) -> None:
     """Draw periods: nodes that are down or paused, and cut links."""
     for lane, begins_us, ends_us in _spans(records, {"crash", "stop"}, {"start"}, sheet.ends_us):
-        if lane in sheet.lanes:
-            sheet.bar(lane, begins_us, ends_us, "down", f"{lane} is down")
+        sheet.bar(lane, begins_us, ends_us, "down", f"{lane} is down")
     ends = {"resume", "crash"}
     for lane, begins_us, ends_us in _spans(records, {"pause"}, ends, sheet.ends_us):
-        if lane in sheet.lanes:
-            sheet.bar(lane, begins_us, ends_us, "paused", f"{lane} is paused")
+        sheet.bar(lane, begins_us, ends_us, "paused", f"{lane} is paused")
     for (a, b), begins_us, ends_us in _cuts(records, sheet.ends_us):
         for lane in (a, b):
-            if lane in sheet.lanes:
-                sheet.bar(lane, begins_us, ends_us, "cut", f"{b} receives nothing from {a}")
+            sheet.bar(lane, begins_us, ends_us, "cut", f"{b} receives nothing from {a}")
 
 
 def _spans(
