@@ -135,27 +135,25 @@ class _MeshVerbs:
             material = new_key() if key is None else key
             _command(node, lambda mesh, now, wall: mesh.install_key(material, now, wall))
             key = key_id(material)
-            await wait_until(lambda: all(key in held for held in _key_ids_held(node)), timeout_ms)
         elif action == "use":
             _check_holders(node, key)
             _command(node, lambda mesh, now, wall: mesh.use_key(key, now, wall))
-            await wait_until(
-                lambda: all(first == key for first in _sealing_key_ids(node)), timeout_ms
-            )
         elif action == "revoke":
             _command(node, lambda mesh, now, wall: mesh.revoke_key(key, now, wall))
-            await wait_until(
-                lambda: all(key not in held for held in _key_ids_held(node)), timeout_ms
-            )
         else:
             compromised = action != "remove"
             _command(
                 node,
                 lambda mesh, now, wall: mesh.remove_key(key, now, wall, compromised=compromised),
             )
-            await wait_until(
-                lambda: all(key not in held for held in _key_ids_held(node)), timeout_ms
-            )
+
+        def has_followed(member: MemberView) -> bool:
+            held = member.record.profile.keys
+            if action == "use":
+                return key in held[:1]  # A member seals with its first key.
+            return key in held if action == "install" else key not in held
+
+        await wait_until(lambda: all(map(has_followed, _live(node))), timeout_ms)
         return _changed_ring(node, key)
 
     async def _exchange(self, timeout_ms: int, *, but: int = 0) -> dict[str, Any]:
@@ -365,10 +363,7 @@ def _check_holders(node: NodeParts, key: int) -> None:
     ring = node.meshing.ring
     if ring is None or key not in ring.ids:
         return
-    lacking = [
-        view.record.profile.name for view in _live(node) if key not in view.record.profile.keys
-    ]
-    if lacking:
+    if lacking := _lacking_key(node, key):
         raise ConditionFailed(
             f"not every live member holds key {key:08x} yet: {', '.join(lacking)}",
             hint="a node that cannot write its key ring refuses the key: run `crdtmem doctor` "
@@ -383,14 +378,9 @@ def _live(node: NodeParts) -> list[MemberView]:
     return [view for view in node.meshing.views() if view.state <= State.SUSPECT]
 
 
-def _key_ids_held(node: NodeParts) -> list[set[int]]:
-    """Return the ids of the keys that each live member holds."""
-    return [set(view.record.profile.keys) for view in _live(node)]
-
-
-def _sealing_key_ids(node: NodeParts) -> list[int]:
-    """Return the id of the key that each live member seals with; 0 for none."""
-    return [next(iter(view.record.profile.keys), 0) for view in _live(node)]
+def _lacking_key(node: NodeParts, key: int) -> list[str]:
+    """Return the names of the live members that do not hold a key."""
+    return [view.record.profile.name for view in _live(node) if key not in view.record.profile.keys]
 
 
 def reachable_members(node: NodeParts) -> frozenset[int]:
@@ -619,9 +609,7 @@ def ring_of(node: NodeParts) -> dict[str, Any]:
     known: dict[str, Any] = {"keys": []} if ring is None else describe_keys(ring)
     for row in known["keys"]:
         number = int(row["key"], 16)
-        row["missing"] = [
-            view.record.profile.name for view in views if number not in view.record.profile.keys
-        ]
+        row["missing"] = _lacking_key(node, number)
         row["sealing"] = [
             *([_name(node)] if row["primary"] else []),
             *(
