@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import heapq
 import secrets
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
@@ -100,6 +100,10 @@ class RoutedCalls(Router):
 
     def _at_first_shard(self, work: Work[Any]) -> Awaitable[Any]:
         return self.on(self.first_shard, work)
+
+    async def _answers[T](self, ask: Work[T]) -> Collection[T]:
+        """Return the answers of all shards that are open to this region."""
+        return (await self.each(self.below(()), ask)).values()
 
     def _every(self) -> Choice:
         """Choose all shards, and refuse if one is closed to this region: nothing may be missed."""
@@ -264,17 +268,17 @@ class RoutedCalls(Router):
 
     async def _latest(self, ask: Work[Reading], *_: Any) -> Reading:
         return max(
-            (await self.each(self.below(()), ask)).values(),
+            await self._answers(ask),
             key=lambda one: max([stamp.order for _, _, stamp in one.entries], default=0),
         )
 
     async def _first_values(self, ask: Work[list[Any]], *_: Any) -> list[Any]:
-        columns = zip(*(await self.each(self.below(()), ask)).values(), strict=True)
+        columns = zip(*await self._answers(ask), strict=True)
         return [next((one for one in column if one is not None), None) for column in columns]
 
     async def _keys(self, ask: Work[Items], *values: Any) -> Items:
         _, _, _, limit, _, reverse = values
-        keys = set(chain(*await self._lists(self.below(()), ask)))
+        keys = {key for listed, _ in await self._answers(ask) for key in listed}
         return sorted(keys, reverse=reverse)[:limit], None
 
     # ------------------------------------------------------------------ listings
@@ -309,12 +313,9 @@ class RoutedCalls(Router):
             raise
         return feed
 
-    async def _lists(self, choose: Choice, ask: Work[Items]) -> list[list[Any]]:
-        return [items for items, _ in (await self.each(choose, ask)).values()]
-
     async def _conflicts(self, ask: Work[Items], _: Any, __: Any, limit: int | None) -> Items:
         """Merge conflicts. A page ends at the latest with the first shard's page that has more."""
-        pages = (await self.each(self.below(()), ask)).values()
+        pages = await self._answers(ask)
         merged = [*heapq.merge(*[items for items, _ in pages], key=attrgetter("space"))]
         if limit is None:
             return merged, None
@@ -326,15 +327,15 @@ class RoutedCalls(Router):
         return merged[:count], (last.space, DATATYPES[last.datatype].code, last.key, last.field)
 
     async def _queues(self, ask: Work[Any], *_: Any) -> tuple[list[Any], int]:
-        answers = (await self.each(self.below(()), ask)).values()
+        answers = await self._answers(ask)
         return [row for rows, _ in answers for row in rows], sum(count for _, count in answers)
 
     async def _mentions(self, ask: Work[Items], *_: Any) -> Items:
-        lists = await self._lists(self._every(), ask)
+        lists = [items for items, _ in (await self.each(self._every(), ask)).values()]
         return [*heapq.merge(*lists, key=lambda one: (one.datatype == "stream", one.space))], None
 
     async def _written_keys(self, ask: Work[Items], *_: Any) -> Items:
-        return [*chain(*await self._lists(self.below(()), ask))], None
+        return [key for keys, _ in await self._answers(ask) for key in keys], None
 
     async def _spaces(self, ask: Work[Any], *body: Any) -> list[Any]:
         if len(body) == 1:
@@ -433,8 +434,7 @@ class RoutedCalls(Router):
     # ------------------------------------------------------------------ erasures
 
     async def _digest(self, *_: Any) -> int:
-        digests = await self.each(self.below(()), ShardClient.erasures_digest)
-        return NO_ERASURES | sum(digests.values()) % NO_ERASURES
+        return NO_ERASURES | sum(await self._answers(ShardClient.erasures_digest)) % NO_ERASURES
 
     async def _erasures(self, *_: Any) -> list[dict[str, Any]]:
         return merged_erasures(await self.each(_concerned, ShardClient.erasures))
