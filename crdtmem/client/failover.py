@@ -32,6 +32,7 @@ from crdtmem.client.tls import ClientTls
 from crdtmem.client.transport import open_connection
 from crdtmem.common.backoff import Backoff
 from crdtmem.common.chance import chance
+from crdtmem.common.event_loops import deadline_after
 from crdtmem.common.ownership import Owner
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.entries import shard_of_replica
@@ -180,7 +181,7 @@ class Nodes:
         A node that names a time to retry, because it has not caught up yet, is waited for.
         """
         self.check_owner()
-        pauses = CallBackoff(asyncio.get_running_loop().time() + self.timeout_ms / 1_000)
+        pauses = CallBackoff(deadline_after(self.timeout_ms))
         while True:
             try:
                 await self._round()
@@ -419,7 +420,7 @@ class Nodes:
         if address.socket_url:
             connection.redial = lambda: self._opened(address)
         if self.acts_as:
-            deadline_s = asyncio.get_running_loop().time() + self._open_ms / 1_000
+            deadline_s = deadline_after(self._open_ms)
             await connection.authenticate(self.acts_as, deadline_s, "act_as")
         return connection
 
@@ -598,7 +599,7 @@ class Calls:
     async def _find(self, deadline_s: float, refusal: CrdtmemError | None) -> NodeConnection:
         """Return a live connection. Raises ``Unreachable``, or the last refusal: it says more."""
         # The time that a call may wait is granted to the node's answer, not to this search.
-        until_s = min(deadline_s, asyncio.get_running_loop().time() + self._timeout_ms / 1_000)
+        until_s = min(deadline_s, deadline_after(self._timeout_ms))
         try:
             return await self.nodes.live(until_s)
         except Unreachable:
@@ -619,7 +620,7 @@ class Calls:
         ``apart`` it gets a separate connection, so that a slow reader does not delay other calls.
         """
         self.nodes.check_owner()
-        deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+        deadline_s = deadline_after(self._timeout_ms)
         connection = await self.nodes.live(deadline_s)
         self.nodes.losses.report()
         if not apart:
@@ -654,7 +655,7 @@ class Calls:
             flat = end[seen_at] if has_context else None
             if flat is None:
                 # The parts may have taken longer than one call may.
-                deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+                deadline_s = deadline_after(self._timeout_ms)
                 flat = await connection.call("context", (), deadline_s)
             self._saw(flat)
             return found, end
@@ -674,7 +675,7 @@ class Calls:
 
         Before the first part has arrived, the request can be repeated.
         """
-        deadline_s = asyncio.get_running_loop().time() + self._timeout_ms / 1_000
+        deadline_s = deadline_after(self._timeout_ms)
         pauses = CallBackoff(deadline_s)
         while True:
             events = await self.events(verb, body, idle_ms=self._timeout_ms, apart=True)

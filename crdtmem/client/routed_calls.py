@@ -28,7 +28,7 @@ from crdtmem.api.shards.tenants import concerned_shards, united
 from crdtmem.api.wire.verbs import VERBS, Access, Merge
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.routed_feed import RoutedFeed, Subscribe
-from crdtmem.client.router import Choice, Router, Work
+from crdtmem.client.router import Choice, Router, Work, all_shards
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.codec import thaw
 from crdtmem.crdt.datatypes import DATATYPES
@@ -61,10 +61,6 @@ _IN_PARTS: Final = frozenset({Merge.CONFLICTS, Merge.MENTIONS, Merge.WRITTEN_KEY
 
 Items = tuple[list[Any], Any]
 """The items of an answer in parts, and the result at its end."""
-
-
-def _all(known: ShardMap) -> Iterable[int]:
-    return known.sites
 
 
 def _concerned(known: ShardMap) -> Iterable[int]:
@@ -453,7 +449,7 @@ class RoutedCalls(Router):
                 unknown.append(error)
                 return None
 
-        if answers := list(filter(None, (await self.each(_all, answer)).values())):
+        if answers := list(filter(None, (await self.each(all_shards, answer)).values())):
             return answers
         raise unknown[0]
 
@@ -481,7 +477,7 @@ class RoutedCalls(Router):
     # ------------------------------------------------------------------ API keys and the audit log
 
     async def _api_keys(self, ask: Work[Any], *_: Any) -> list[dict[str, Any]]:
-        return merged_keys((await self.each(_all, ask)).values())
+        return merged_keys((await self.each(all_shards, ask)).values())
 
     async def _audit(self, ask: Work[Any], limit: int, *_: Any) -> list[dict[str, Any]]:
         listed = await self.each(self.below(()), ask)

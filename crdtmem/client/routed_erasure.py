@@ -18,15 +18,11 @@ from typing import Any
 from crdtmem.api.shards.answers import shards_text
 from crdtmem.api.wire.verbs import MOST_NAMES
 from crdtmem.client.cluster_client import ShardClient
-from crdtmem.client.router import Router
+from crdtmem.client.router import Router, all_shards
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.slices import sliced
 from crdtmem.crdt.subjects import refuse_mistaken_name
 from crdtmem.errors import CrdtmemError, LimitExceeded, UnknownName, Unreachable
-
-
-def _all(known: ShardMap) -> Iterable[int]:
-    return known.sites
 
 
 class RoutedErasure:
@@ -50,7 +46,7 @@ class RoutedErasure:
                 return await client.answer("check_erasure", self._subject)
 
         with suppress(Unreachable):  # So may a shard that is away, which must not hold up the rest.
-            answers = (await self._router.each(_all, similar_ids)).values()
+            answers = (await self._router.each(all_shards, similar_ids)).values()
             if None not in answers and not self._options:
                 refuse_mistaken_name(self._subject, set[str]().union(*answers))
 
@@ -81,7 +77,7 @@ class RoutedErasure:
         if derived:
             await self._trace_evidence()
         try:
-            await self._router.each(_all, erase)
+            await self._router.each(all_shards, erase)
         except Unreachable as error:
             raise Unreachable(
                 f"the erasure {identity} has not reached every shard: {error.message}",
@@ -115,12 +111,14 @@ class RoutedErasure:
     async def _trace_evidence(self) -> None:
         """Find the erased entries that facts of other shards cite, transitively."""
         try:
-            found = await self._router.each(_all, self._first_names)
+            found = await self._router.each(all_shards, self._first_names)
             known = set[str]().union(*found.values())
             # By shard: the names that it has yet to search for. It has searched for its own.
             news = {number: known - own for number, own in found.items()}
             while any(news.values()):
-                found = await self._router.each(_all, partial(self._citing_names, news, known))
+                found = await self._router.each(
+                    all_shards, partial(self._citing_names, news, known)
+                )
                 new = set[str]().union(*found.values()) - known
                 news, known = {number: new - own for number, own in found.items()}, known | new
             self._traced = known, self._router.map

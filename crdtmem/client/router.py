@@ -20,6 +20,7 @@ from crdtmem.api.shards.tenants import concerned_shards
 from crdtmem.client.address import Address, check_key, is_key, parse_addresses
 from crdtmem.client.cluster_client import ShardClient
 from crdtmem.client.failover import CallBackoff, Nodes
+from crdtmem.common.event_loops import deadline_after
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.shard_map import ShardMap
 from crdtmem.crdt.version_vector import Context
@@ -28,6 +29,11 @@ from crdtmem.errors import Closed, Forbidden, Unauthenticated, Unreachable, Wron
 type Work[T] = Callable[[ShardClient], Awaitable[T]]
 Choice = Callable[[ShardMap], Iterable[int]]
 """Chooses the shards that a call needs."""
+
+
+def all_shards(known: ShardMap) -> Iterable[int]:
+    """Choose every shard, also those that are closed to this region."""
+    return known.sites
 
 
 class Router:
@@ -194,7 +200,7 @@ class Router:
         await pauses.after(Unreachable(refusal.message, hint="retry", **refusal.details))
 
     def _backoff(self) -> CallBackoff:
-        return CallBackoff(asyncio.get_running_loop().time() + self._first_nodes.timeout_ms / 1_000)
+        return CallBackoff(deadline_after(self._first_nodes.timeout_ms))
 
     async def owner(self, space: SpaceName) -> ShardClient:
         """Return the connected client of the shard that owns a space."""

@@ -39,6 +39,11 @@ def running_loop() -> asyncio.AbstractEventLoop | None:
     return loop if getattr(loop, "_thread_id", caller) == caller else None
 
 
+def deadline_after(timeout_ms: float) -> float:
+    """Return the time of the running loop, in seconds, at which a time-out from now on ends."""
+    return asyncio.get_running_loop().time() + timeout_ms / 1_000
+
+
 def is_own_loop(loop: asyncio.AbstractEventLoop | None) -> bool:
     """Return whether a running loop serves a memory; a simulated one also runs programs."""
     return loop in OWN_LOOPS and not getattr(loop, "runs_program", False)

@@ -19,7 +19,7 @@ from crdtmem.client.client import Client, connect
 from crdtmem.client.connection import copy_error
 from crdtmem.client.failover import SILENCE_MS
 from crdtmem.client.serving_process import process_at, unresponsive_process_hint
-from crdtmem.common.event_loops import retrieve_error
+from crdtmem.common.event_loops import deadline_after, retrieve_error
 from crdtmem.common.store_urls import is_postgres
 from crdtmem.crdt.version_vector import AnyContext, Context
 from crdtmem.errors import ConfigError, CrdtmemError, StoreLocked, StoreReadOnly, Unreachable
@@ -112,7 +112,7 @@ async def require_model(memory: Client, model: ModelChoice | None) -> None:
     if model is None:
         return
     try:
-        deadline_s = asyncio.get_running_loop().time() + memory.nodes.timeout_ms / 1_000
+        deadline_s = deadline_after(memory.nodes.timeout_ms)
         greeting = (await memory.nodes.live(deadline_s)).greeting
         if greeting["model"] != model.label:
             raise _other_model(greeting, model)
@@ -288,7 +288,7 @@ class _Attached(Client):
     async def open(self) -> None:
         """Make the first connection, to another host if this one ends meanwhile."""
         self.nodes.check_owner()
-        deadline_s = asyncio.get_running_loop().time() + self.nodes.timeout_ms / 1_000
+        deadline_s = deadline_after(self.nodes.timeout_ms)
         warn_of_other_shards((await self.nodes.live(deadline_s)).greeting)
         self.nodes.require_given_seen()
 
