@@ -280,10 +280,10 @@ def _without_offsets(topic: Body, code: Code) -> Body:
     return {"name": topic["name"], "partitions": partitions}
 
 
-async def _ends_of(caller: Caller, log: WriterLog) -> list[int]:
+async def _ends_of(log: WriterLog) -> list[int]:
     """Return the ends of a line's stripes; none if they cannot be found at once."""
     with suppress(TimeoutError, CrdtmemError):
-        last = log.line.offset(await caller.service.logs.last_sequences(log.place))
+        last = await log.last()
         async with asyncio.timeout(_ENDS_S):
             return await log.ends(last)
     return []
@@ -306,7 +306,7 @@ async def _of_topic(caller: Caller, group: str, topic: Body, *, every: bool) -> 
         offset, _, metadata = positions.of(log.line.name, stripe, log.starts()[stripe])
         if offset > 0 and (positions.are_native or log.lacks(offset - 1)):
             if log.line not in ends:
-                ends[log.line] = await _ends_of(caller, log)
+                ends[log.line] = await _ends_of(log)
             offset = min([offset, *ends[log.line][stripe : stripe + 1]])
         if every:
             caller.service.known_offsets[place, group, index] = offset

@@ -214,7 +214,7 @@ async def fetch(caller: Caller, request: Request) -> Body:
         if any(part.records for part in sound):
             await log.mark_as_topic()  # The client may store these offsets itself.
         is_behind = any(not part.has_ended for part in sound)
-        last = line.offset(await service.logs.last_sequences(place)) if is_behind else 0
+        last = await log.last() if is_behind else 0
         answers.update(fetching.answers(sound, log, last))
         if is_behind and (count := min(fetching.pages[place, line], _PAGES_PER_TURN)):
             log.read_ahead(min([part.passed for part in sound if not part.has_ended]), count)

@@ -43,7 +43,7 @@ async def _delete(caller: Caller, topic: str, index: int, before: int) -> Body:
     caller.require_leader(topic, index)
     if not deletes(settings_of(caller.fields(place))):
         raise Refusal(Code.POLICY_VIOLATION)
-    last = log.line.offset(await caller.service.logs.last_sequences(place))
+    last = await log.last()
     ends, end = await log.ends(last), await log.end(stripe, last)
     before = end if before == _TO_THE_END else before
     if not 0 <= before <= end:

@@ -174,6 +174,10 @@ class WriterLog:
         """The last offset that this node has, of an event or any other write."""
         return self.line.offset(self._memory.engine.state.vector)
 
+    async def last(self) -> int:
+        """Return the offset of the line's last event, or the end of what was cut."""
+        return self.line.offset(await self._logs.last_sequences(self.place))
+
     def lacks(self, offset: int) -> bool:
         """Return whether an offset is another node's write that has not arrived, or was lost."""
         vector, own = self._memory.engine.state.vector, self._memory.replica_id
@@ -313,7 +317,7 @@ class WriterLog:
         visible, highest = (await self.ends(last))[stripe], self.highest_ends({})[stripe]
         if highest > max(visible, self._lasts_gone(self._gone(), ENDED)[stripe] + 1):
             # A fetch may have sent newer events since ``last`` was read.
-            last = self.line.offset(await self._logs.last_sequences(self.place))
+            last = await self.last()
             visible = (await self.ends(last))[stripe]
             if highest > visible and self._memory.engine.replica.writable:
                 await self._note_end(stripe, highest)
