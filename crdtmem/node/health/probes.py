@@ -23,6 +23,7 @@ from aiohttp import web
 
 from crdtmem.errors import ConfigError
 from crdtmem.node.settings import parse_address
+from gossip.transport.base import format_address
 
 if TYPE_CHECKING:
     from crdtmem.node.health.metrics import Exposition
@@ -64,8 +65,7 @@ class ProbeFace:
                 f"cannot listen on {listen} for probes: {error.strerror or error}",
                 hint="choose another probes.listen, or port 0 for any that is free",
             ) from error
-        host, port = self._runner.addresses[0][:2]
-        self.url = f"http://{f'[{host}]' if ':' in host else host}:{port}"
+        self.url = f"http://{format_address(*self._runner.addresses[0][:2])}"
 
     def reload(self) -> None:
         """Do nothing: the listener reads no files."""

@@ -22,6 +22,7 @@ from crdtmem.node.kafka.connection import Connection
 from crdtmem.node.kafka.service import Service
 from crdtmem.node.kafka.shards import told_apart
 from crdtmem.node.settings import parse_address
+from gossip.transport.base import format_address
 from gossip.transport.tcp import stop_accepting
 
 if TYPE_CHECKING:
@@ -87,8 +88,7 @@ class KafkaFace:
         if listener is None:
             # The control socket and HTTP answer before this face has started.
             return self._settings.listen
-        host, port = listener
-        return f"{f'[{host}]' if ':' in host else host}:{port}"
+        return format_address(*listener)
 
     async def start(self) -> None:
         """Listen. Raises ``ConfigError``."""

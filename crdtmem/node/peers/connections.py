@@ -39,6 +39,7 @@ from crdtmem.replication.handshake import DUPLICATE, LINK_FULL
 from crdtmem.replication.session import SessionInfo
 from crdtmem.runtime.asyncio_runtime import Runtime
 from gossip.errors import GossipError
+from gossip.transport.base import format_address
 from gossip.transport.tcp import connect, stop_accepting
 from gossip.wire.keyring import Keyring
 from gossip.wire.sealed_streams import (
@@ -386,7 +387,7 @@ class PeerConnections:
                 hint="use the node that runs there, or choose another address of this machine",
             ) from error
         bound = self._server.sockets[0].getsockname()
-        self.address = f"[{bound[0]}]:{bound[1]}" if ":" in bound[0] else f"{bound[0]}:{bound[1]}"
+        self.address = format_address(*bound[:2])
 
     async def unlisten(self) -> None:
         """Release the port, after its number turned out to be in use for datagrams."""

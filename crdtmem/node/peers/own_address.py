@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from crdtmem.node.settings import Settings, is_loopback, is_unspecified, parse_address
+from gossip.transport.base import format_address
 
 _REFRESH_S: Final = 5.0
 _log = logging.getLogger("crdtmem.mesh")
@@ -36,8 +37,7 @@ class OwnAddress:
         """Return HOST:PORT to announce, for the address that the node has bound."""
         if not self.may_change:
             return self._advertised or listened
-        host = f"[{self._host}]" if ":" in self._host else self._host
-        return f"{host}:{parse_address(listened)[1]}"
+        return format_address(self._host, parse_address(listened)[1])
 
     async def refresh(self) -> None:
         """Find the present address; without a route to any node, keep the former one."""
