@@ -301,7 +301,7 @@ class Departure:
         return self._replica.submit(None, transaction.finalize(self._replica.limits), now_us)
 
     def _names(self, members: Iterable[int], word: str) -> str:
-        return f" {word} ".join(self._epoch.name_of(one) or replica_text(one) for one in members)
+        return f" {word} ".join(self._epoch.name_or_id(one) for one in members)
 
 
 def _place(member: int) -> SpaceKey:

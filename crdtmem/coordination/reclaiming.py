@@ -248,7 +248,7 @@ class Reclaimer:
             if own is not None and not epoch.acknowledged(member).covers(own[0])
         ]
         awaited = sorted(silent or self._earlier_claimants(claims))
-        names = ", ".join(epoch.name_of(one) or replica_text(one) for one in awaited)
+        names = ", ".join(epoch.name_or_id(one) for one in awaited)
         return NotCovered(
             f"no rights were taken back: every member has to agree, and this node still waits for "
             f"{names or 'their acknowledgements'}",

@@ -20,7 +20,6 @@ from crdtmem.history.holders import (
     lacked_beside,
     scarce_parts,
 )
-from crdtmem.membership.members import replica_text
 
 if TYPE_CHECKING:
     from crdtmem.engine import Engine
@@ -132,7 +131,7 @@ class Holdings:
     def names(self, members: Sequence[Holding]) -> list[str]:
         """Return the sorted names of some members, each once."""
         epoch = self._engine.epoch
-        return sorted({epoch.name_of(one.replica) or replica_text(one.replica) for one in members})
+        return sorted({epoch.name_or_id(one.replica) for one in members})
 
     def endangered(self, *, is_raised: bool) -> list[list[Part]]:
         """Return the parts that deserve an alarm, grouped by their holders."""

@@ -17,7 +17,6 @@ from crdtmem.crdt.policy import HIDDEN_SPACES
 from crdtmem.crdt.space_names import space_text
 from crdtmem.crdt.version_vector import VersionVector
 from crdtmem.errors import ConditionFailed, InvalidValue
-from crdtmem.membership.members import replica_text
 from crdtmem.replica.fact_move import FactMove, Step, Survey
 from crdtmem.replica.transaction import Committed, Transaction
 from crdtmem.runtime.admission import AdmissionControl
@@ -94,7 +93,7 @@ class MoveRun:
             polls += 1
             if not polls % _POLLS_PER_REPORT:
                 late = [m for m in epoch.members if not epoch.counted(m, joined).dominates(wanted)]
-                names = sorted([epoch.name_of(member) or replica_text(member) for member in late])
+                names = sorted([epoch.name_or_id(member) for member in late])
                 await report(self._move.moved, self._move.total, names)
             await asyncio.sleep(_POLL_S)
 

@@ -86,6 +86,7 @@ def executor_of(node: KernelNode, *members: int) -> Any:
         is_member=True,
         records=dict.fromkeys(members, SimpleNamespace(features=FEATURES, is_short_lived=False)),
         name_of="n{}".format,
+        name_or_id="n{}".format,
         lowest_live_member=lambda: min(members),
     )
     engine = SimpleNamespace(

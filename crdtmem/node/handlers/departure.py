@@ -51,7 +51,7 @@ async def retire(node: NodeParts, forced: bool, timeout_ms: int) -> dict[str, An
         "node": f"{node.settings.region}/{node.settings.node_name}",
         "heir": engine.epoch.name_of(departed.heir),
         "eviction": departed.eviction,
-        "awaited": [engine.epoch.name_of(one) or replica_text(one) for one in departed.awaited],
+        "awaited": [engine.epoch.name_or_id(one) for one in departed.awaited],
         **history.loss._replace(writes=unrescued).as_value(),
     }
 

@@ -28,7 +28,7 @@ def erasure_findings(executor: Executor) -> Iterator[Finding]:
         return
     latest = next(reversed(engine.replica.erased.erasures.values()))
     for replica in sorted(awaited_members(engine)):
-        name = engine.epoch.name_of(replica) or f"{replica:016x}"
+        name = engine.epoch.name_or_id(replica)
         own = executor.erasure_wait_reason if replica == engine.replica_id else ""
         # A newcomer's time to answer begins with its admission.
         asked_us = max(latest.at_us, engine.epoch.records[replica].order)

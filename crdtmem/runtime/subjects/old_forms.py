@@ -123,7 +123,7 @@ def why_copies_remain(engine: Engine, identity: str, is_complete: Callable[[str]
     epoch, checked = engine.epoch, follow_up_erasures(engine, identity)
     members = epoch.members - evicted_but_listed(engine)
     for replica in sorted({*members, engine.replica_id} - checked.keys()):
-        return f"{epoch.name_of(replica) or f'{replica:016x}'} has yet to search its history"
+        return f"{epoch.name_or_id(replica)} has yet to search its history"
     for further in sorted(chain(*checked.values())):
         if not is_complete(further):
             return f"the erasure {further} removes them"

@@ -322,7 +322,7 @@ def _why_archive_is_pending(engine: Engine) -> str:
     """Return why the archive is not erased yet."""
     epoch = engine.epoch
     cutting = archivist(engine, epoch.lowest_live_member()) or 0
-    name = epoch.name_of(cutting) or f"{cutting:016x}"
+    name = epoch.name_or_id(cutting)
     if cutting in evicted_but_listed(engine):
         name = "the member that cuts streams"
     return (

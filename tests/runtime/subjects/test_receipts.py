@@ -58,7 +58,8 @@ def _receipt(
         records=dict.fromkeys(
             (*_MEMBERS, 4), SimpleNamespace(features=FEATURES, is_short_lived=False)
         ),
-        name_of=lambda one: f"n{one}",
+        name_of="n{}".format,
+        name_or_id="n{}".format,
     )
     state = State(SHAPES)
     engine: Any = SimpleNamespace(
