@@ -76,7 +76,7 @@ class _ConsoleServer:
         exchange = ClientExchange(cast("ExchangeServer", self), request, found)
         exchange.client = self._client
         exchange.refuse_unexpected_query()
-        return await found.route.handler(exchange)
+        return await exchange.answer_by(found.route.handler)
 
     async def stream(
         self, exchange: HttpExchange, work: Coroutine[Any, Any, None], answer: web.StreamResponse

@@ -37,7 +37,8 @@ from contextlib import (
 )
 from copy import copy
 from dataclasses import replace
-from functools import lru_cache, partial
+from functools import cache, lru_cache, partial
+from inspect import signature
 from typing import TYPE_CHECKING, Any, Final, Protocol, Self
 from urllib.parse import parse_qsl, unquote
 from weakref import WeakValueDictionary
@@ -82,7 +83,7 @@ from crdtmem.node.http.negotiation import (
     write_json,
 )
 from crdtmem.node.http.problems import Refusal
-from crdtmem.node.http.routing import Route, RouteMatch, space_of, text_of
+from crdtmem.node.http.routing import Route, RouteHandler, RouteMatch, space_of, text_of
 from crdtmem.node.pace import paced
 from crdtmem.replica.read_results import Reading
 from crdtmem.replica.transaction import Committed, Transaction, WriteOptions
@@ -125,6 +126,9 @@ _QUICKLY_READ_BYTES: Final = 32 * 1024
 """Bodies up to this size are validated in a few milliseconds, on the event loop."""
 
 _CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+
+
+_signature: Final = cache(signature)
 
 
 def _itself(value: Any) -> Any:
@@ -210,6 +214,18 @@ class HttpExchange:
             "utf-8", "surrogateescape"
         )
         return hashlib.blake2b(asked + self._data, digest_size=16).digest()
+
+    async def answer_by(self, handler: RouteHandler) -> web.StreamResponse:
+        """Call a handler; its parameters ``query`` and ``body``, if any, get those of the request.
+
+        A handler that has to check something before they are read calls these methods itself.
+        """
+        given, parameters = {}, _signature(handler).parameters
+        if "query" in parameters:
+            given["query"] = self.query()
+        if "body" in parameters:
+            given["body"] = await self.body()
+        return await handler(self, **given)
 
     def query(self) -> Any:
         """Return the query as the route's model; raises ``Refusal`` or ``InvalidValue``."""
@@ -384,7 +400,7 @@ class HttpExchange:
         full check.
         """
         if self.route.writes:
-            self.require("commit", (None, Transaction()))
+            self.require_writer()
         if "{space}" in self.route.path:
             # The key of a policy, in the system space, belongs to the space that it governs.
             if self.space != SYSTEM_SPACE and not credential.grant.overlaps(self.space):
@@ -619,6 +635,10 @@ class HttpExchange:
         """Raise ``Forbidden`` unless the client may call a verb with this body."""
         if self.grant is not None:
             admit(self.grant, verb, body)
+
+    def require_writer(self) -> None:
+        """Raise ``Forbidden`` unless the client may write at all."""
+        self.require("commit", (None, Transaction()))
 
     @contextmanager
     def reporting_partial_writes(self) -> Iterator[None]:

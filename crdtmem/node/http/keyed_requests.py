@@ -50,7 +50,7 @@ async def run_keyed(exchange: HttpExchange) -> web.StreamResponse:
         try:
             answer = await key.once(
                 exchange.run_key_step,
-                partial(route.handler, exchange),
+                partial(exchange.answer_by, route.handler),
                 route.repeat and partial(_repeat, exchange, key, route.repeat),
                 is_success=lambda answer: answer.status in (200, 201, 204),
             )
@@ -87,7 +87,7 @@ async def _repeat(exchange: HttpExchange, key: CallKey, repeat: RouteHandler) ->
             status=404,
             **{REPLAYED: "true"},
         )
-    return await repeat(exchange)
+    return await exchange.answer_by(repeat)
 
 
 def answering(fields: dict[str, Any]) -> RouteHandler:

@@ -26,8 +26,8 @@ from pydantic import BaseModel, TypeAdapter
 
 from crdtmem.node.http.problems import Refusal
 
-RouteHandler = Callable[[Any], Awaitable[web.StreamResponse]]
-"""Answers an ``HttpExchange``, which in turn knows its route."""
+RouteHandler = Callable[..., Awaitable[web.StreamResponse]]
+"""Answers an ``HttpExchange``, which in turn knows its route. See ``HttpExchange.answer_by``."""
 
 OCTETS: Final = "application/octet-stream"
 """The type of plain bytes."""

@@ -364,7 +364,7 @@ class HttpFace:
         exchange.refuse_unexpected_body()
         try:
             if key is None:
-                answer = await _handler_of(exchange)(exchange)
+                answer = await exchange.answer_by(_handler_of(exchange))
             else:
                 answer = await self._run_while_key_is_valid(key, exchange)
         except (Refusal, CrdtmemError) as error:
@@ -403,7 +403,7 @@ class HttpFace:
         try:
             async with asyncio.timeout(None) as deadline:
                 gate.watch_key(exchange, credential, partial(deadline.reschedule, earliest_s))
-                return await _handler_of(exchange)(exchange)
+                return await exchange.answer_by(_handler_of(exchange))
         except TimeoutError:
             if not deadline.expired():
                 raise

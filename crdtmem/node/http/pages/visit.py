@@ -39,7 +39,7 @@ from crdtmem.node.http.models.requests import QueryModel
 from crdtmem.node.http.pages.parts import Viewer, page_headers, path_to, render
 from crdtmem.node.http.pages.slow_reads import Unfinished
 from crdtmem.node.http.routing import Route, space_of
-from crdtmem.replica.transaction import Transaction, WriteOptions
+from crdtmem.replica.transaction import WriteOptions
 
 if TYPE_CHECKING:
     from crdtmem.client.client import Client
@@ -194,7 +194,7 @@ class Visit:
     def require_write(self) -> None:
         """Raise ``Forbidden`` unless the visitor may change the space in the path."""
         self.exchange.require("keys", (self.space,))
-        self.exchange.require("commit", (None, Transaction()))
+        self.exchange.require_writer()
 
     def capped(self, trust: int) -> int:
         """Return the trust that counts: an API key lowers it to its own."""

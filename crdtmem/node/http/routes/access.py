@@ -87,22 +87,19 @@ async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"keys": keys})
 
 
-async def _create_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _create_key(exchange: HttpExchange, body: CreateKey) -> web.StreamResponse:
     """Create an API key, and return its secret, which is shown only once."""
-    body: CreateKey = await exchange.body()
     wanted: dict[str, Any] = {**body.model_dump(), "spaces": tuple(map(tuple, body.spaces))}
     return exchange.reply(await exchange.ask("create_api_key", (wanted,)), status=201)
 
 
-async def _revoke_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _revoke_key(exchange: HttpExchange, body: RevokeKey) -> web.StreamResponse:
     """Revoke an API key on all nodes."""
-    body: RevokeKey = await exchange.body()
     return exchange.reply(await exchange.ask("revoke_api_key", (body.id, body.descendants)))
 
 
-async def _audit(exchange: HttpExchange) -> web.StreamResponse:
+async def _audit(exchange: HttpExchange, query: AuditQuery) -> web.StreamResponse:
     """Return the latest records of the audit log."""
-    query: AuditQuery = exchange.query()
     return exchange.reply({"records": await exchange.ask("audit", (query.limit, query.action))})
 
 

@@ -184,8 +184,7 @@ async def _write(exchange: HttpExchange) -> web.StreamResponse:
             yield piece
 
     written = await write_pieces(_blob(exchange, options), counted())
-    context = str(written.context)
-    return exchange.reply({"context": context, "size": size}, context=context, safe=True)
+    return _written(exchange, str(written.context), size)
 
 
 async def _repeat(exchange: HttpExchange) -> web.StreamResponse:
@@ -194,14 +193,17 @@ async def _repeat(exchange: HttpExchange) -> web.StreamResponse:
     async for piece in exchange.body_pieces(_PIECE_BYTES):
         check_size(size := size + len(piece))
     await exchange.earlier_attempt()
-    context = await exchange.wait_for_context()
-    return exchange.reply({"context": context, "size": size}, context=context, safe=True)
+    return _written(exchange, await exchange.wait_for_context(), size)
 
 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     """Delete a blob."""
-    context = str((await _blob(exchange, _options(exchange)).delete()).context)
-    return exchange.reply({"context": context, "size": 0}, context=context, safe=True)
+    deleted = await _blob(exchange, _options(exchange)).delete()
+    return _written(exchange, str(deleted.context), 0)
+
+
+def _written(exchange: HttpExchange, context: str, size: int) -> web.StreamResponse:
+    return exchange.reply({"context": context, "size": size}, context=context, safe=True)
 
 
 # ------------------------------------------------------------------ the table

@@ -237,9 +237,8 @@ async def _context_of(
 # ------------------------------------------------------------------ spaces
 
 
-async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
+async def _list_spaces(exchange: HttpExchange, query: SpacesQuery) -> web.StreamResponse:
     """List the spaces that hold anything."""
-    query = exchange.query()
     memory, prefix = RequestBackend(exchange), _space(query.prefix)
     await _join(exchange, prefix, below=True)
     if prefix is None:
@@ -253,22 +252,21 @@ async def _list_spaces(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"spaces": names}, context=context)
 
 
-async def _list_all_keys(exchange: HttpExchange) -> web.StreamResponse:
+async def _list_all_keys(exchange: HttpExchange, query: KeysQuery) -> web.StreamResponse:
     """Return a page of the keys of a space, with their datatypes."""
-    page = exchange.query()
-    after = position_of(page.cursor, str)
+    after = position_of(query.cursor, str)
     await exchange.join_context()
     # One key more than the limit shows whether there is another page.
     held = await keys_by_datatype(
         RequestBackend(exchange),
         exchange.space,
-        prefix=page.prefix,
+        prefix=query.prefix,
         after=after or "",
-        limit=page.limit + 1,
-        reverse=page.reverse,
+        limit=query.limit + 1,
+        reverse=query.reverse,
     )
     rows = [{"key": key, "datatypes": names} for key, names in held.items()]
-    shown = rows[: page.limit]
+    shown = rows[: query.limit]
     cursor = cursor_of(shown[-1]["key"]) if len(shown) < len(rows) else None
     return exchange.reply({"keys": shown, "cursor": cursor}, safe=True)
 
@@ -304,9 +302,8 @@ async def _transact(exchange: HttpExchange) -> web.StreamResponse:
     return await commit_prepared(exchange, await exchange.read(make))
 
 
-async def _read_many(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_many(exchange: HttpExchange, body: ReadMany) -> web.StreamResponse:
     """Read several keys at one moment."""
-    body: ReadMany = await exchange.body()
     # Nothing below waits before all calls have begun, so they read one state of this shard.
     context = await _context_of(exchange, *{tuple(one.space) for one in body.reads})
     readings: list[Any] = [None] * len(body.reads)
@@ -345,10 +342,9 @@ def _within_limit(size_bytes: int, more: bytes | bytearray) -> int:
     return size_bytes + len(more)
 
 
-async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
+async def _list_conflicts(exchange: HttpExchange, query: ConflictsQuery) -> web.StreamResponse:
     """Return a page of the places that hold concurrent values, limited by number and size."""
-    page = exchange.query()
-    after = position_of(page.cursor, tuple)
+    after = position_of(query.cursor, tuple)
     if after is not None:
         try:
             conflict_position(after)
@@ -356,13 +352,13 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
             raise InvalidToken(
                 "the cursor belongs to another list", hint="pass it unchanged"
             ) from error
-    space = _space(page.space)
+    space = _space(query.space)
     exchange.require("conflicts", (space,))
-    covered = covered_spaces(space)[: None if page.groups else 1]
+    covered = covered_spaces(space)[: None if query.groups else 1]
     with concerning(covered):
         await exchange.join_context()
     found, last = await page_of_conflicts(
-        RequestBackend(exchange), space, after, page.limit, groups=page.groups
+        RequestBackend(exchange), space, after, query.limit, groups=query.groups
     )
     rows = [conflict.as_value() for conflict in found]
     cursor = None if last is None else cursor_of(last)
@@ -370,9 +366,8 @@ async def _list_conflicts(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"conflicts": rows, "cursor": cursor}, context=context)
 
 
-async def _read_context(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_context(exchange: HttpExchange, query: ContextQuery) -> web.StreamResponse:
     """Return the node's context, once it has joined ``at_least``."""
-    query = exchange.query()
     if query.at_least is None:
         token = await exchange.wait_for_context()
     else:
@@ -394,9 +389,8 @@ def _query(exchange: HttpExchange, body: Count, **page: Any) -> tuple[Any, ...]:
     return encode_query(ItemQuery(tuple(body.prefix), DATATYPES[body.datatype].code, where, **page))
 
 
-async def _select(exchange: HttpExchange) -> web.StreamResponse:
+async def _select(exchange: HttpExchange, body: Select) -> web.StreamResponse:
     """Return a page of items, once ``X-Context`` has been joined."""
-    body: Select = await exchange.body()
     joined = Context.parse(await _context_of(exchange, tuple(body.prefix), below=True))
     near = None if body.near is None else vector_bytes(exchange.plain(body.near))
     page: dict[str, Any] = {"after": body.cursor, "limit": body.limit, "newest": body.newest}
@@ -412,9 +406,8 @@ async def _select(exchange: HttpExchange) -> web.StreamResponse:
     return await exchange.reply_long({"items": rows, "cursor": cursor}, context=token)
 
 
-async def _count(exchange: HttpExchange) -> web.StreamResponse:
+async def _count(exchange: HttpExchange, body: Count) -> web.StreamResponse:
     """Return the number of items, once ``X-Context`` has been joined."""
-    body: Count = await exchange.body()
     await _join(exchange, tuple(body.prefix), below=True)
     count, _ = await exchange.ask("count", _query(exchange, body))
     context = await _context_of(exchange, tuple(body.prefix), below=True)
@@ -424,15 +417,14 @@ async def _count(exchange: HttpExchange) -> web.StreamResponse:
 # ------------------------------------------------------------------ export
 
 
-async def _export(exchange: HttpExchange) -> web.StreamResponse:
+async def _export(exchange: HttpExchange, query: ExportQuery) -> web.StreamResponse:
     """Stream a record per event and live entry, as lines of JSON.
 
     An error aborts the connection, so that a partial export cannot pass for a whole one.
     """
-    asked: ExportQuery = exchange.query()
-    words = (asked.words,) if asked.words else ()
-    body = VERBS["export"].pack(_space(asked.space), asked.about, asked.history, words)
-    context = exchange.with_sent_context(await _context_of(exchange, _space(asked.space)))
+    words = (query.words,) if query.words else ()
+    body = VERBS["export"].pack(_space(query.space), query.about, query.history, words)
+    context = exchange.with_sent_context(await _context_of(exchange, _space(query.space)))
     named = {**HEADERS, "Content-Type": NDJSON, CONTEXT: context, **exchange.cors_headers}
     answer = web.StreamResponse(headers=named)
 

@@ -158,9 +158,8 @@ async def _find_past(
     return exchange.reply(answer, context=str(moment))
 
 
-async def _list(exchange: HttpExchange) -> web.StreamResponse:
+async def _list(exchange: HttpExchange, query: FactsQuery) -> web.StreamResponse:
     """Return a page of facts, by the query of a URL."""
-    query: FactsQuery = exchange.query()
     return await _find(exchange, query, _filter_of(query.where))
 
 
@@ -179,9 +178,8 @@ def _filter_of(text: str | None) -> dict[str, Any]:
     return where
 
 
-async def _search(exchange: HttpExchange) -> web.StreamResponse:
+async def _search(exchange: HttpExchange, body: SearchFacts) -> web.StreamResponse:
     """Return a page of facts, by a body."""
-    body: SearchFacts = await exchange.body()
     return await _find(exchange, body, exchange.plain(body.where))
 
 
@@ -195,33 +193,29 @@ def _value_of(fact: Fact, where: dict[str, Any]) -> dict[str, Any]:
     return (fact.as_conflict() if where is IN_CONFLICT else fact).as_value()
 
 
-async def _nearest(exchange: HttpExchange) -> web.StreamResponse:
+async def _nearest(exchange: HttpExchange, query: NearestQuery) -> web.StreamResponse:
     """Return the facts that the fact in the path may repeat, replace or contradict."""
-    query: NearestQuery = exchange.query()
     facts = await joined_facts(exchange, query)
     found = await facts.nearest(exchange.key, count=query.count)
     answer = {"facts": [fact.as_value() for fact in found], "cursor": None}
     return exchange.reply(answer)
 
 
-async def _verdict(exchange: HttpExchange) -> web.StreamResponse:
+async def _verdict(exchange: HttpExchange, query: PairQuery) -> web.StreamResponse:
     """Return the verdict that holds between the fact in the path and another one."""
-    query: PairQuery = exchange.query()
     facts = await joined_facts(exchange, query)
     found = await facts.verdict(exchange.key, query.other)
     return exchange.reply({"verdict": found and found.as_value()})
 
 
-async def _drift(exchange: HttpExchange) -> web.StreamResponse:
+async def _drift(exchange: HttpExchange, query: ScopedPageQuery) -> web.StreamResponse:
     """Return a page of the facts that were derived under older instructions."""
-    query: ScopedPageQuery = exchange.query()
     await exchange.join_context()
     return await _find(exchange, query, await facts_of(exchange).drift_filter())
 
 
-async def _count(exchange: HttpExchange) -> web.StreamResponse:
+async def _count(exchange: HttpExchange, query: CountFactsQuery) -> web.StreamResponse:
     """Return the number of facts that match a filter."""
-    query: CountFactsQuery = exchange.query()
     facts = await joined_facts(exchange, query)
     count = await facts.count(
         where=_filter_of(query.where), everybody=query.everybody, ended=query.ended
@@ -277,9 +271,8 @@ async def _outcome_response(exchange: HttpExchange, remembered: Remembered) -> w
     return exchange.reply(answer, status=201 if created else 200, context=context, safe=True)
 
 
-async def _add(exchange: HttpExchange) -> web.StreamResponse:
+async def _add(exchange: HttpExchange, body: AddFact) -> web.StreamResponse:
     """Add a claim, or set the only object of a subject and predicate."""
-    body: AddFact = await exchange.body()
     facts, said = await _changed_facts(exchange), body.said(exchange.plain)
     if not body.only:
         added = await facts.add(key=body.key, nearest=body.nearest, **said)
@@ -300,9 +293,8 @@ _MORE: Final = b"more"
 _POSITIONAL: Final = ("subject", "predicate", "object")
 
 
-async def _update(exchange: HttpExchange) -> web.StreamResponse:
+async def _update(exchange: HttpExchange, body: UpdateFact) -> web.StreamResponse:
     """Change fields of a fact."""
-    body: UpdateFact = await exchange.body()
     expect = None if body.expect is None else Observed.parse(body.expect)
     facts = await _changed_facts(exchange)
     work = facts.update(exchange.key, expect=expect, **body.said(exchange.plain))
@@ -342,9 +334,8 @@ async def _repeat_delete(exchange: HttpExchange) -> web.StreamResponse:
     return await _outcome_response(exchange, Remembered(identity, "delete"))
 
 
-async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
+async def _delete_all(exchange: HttpExchange, query: DeleteFactsQuery) -> web.StreamResponse:
     """Delete the facts of a scope, up to a limit per request."""
-    query: DeleteFactsQuery = exchange.query()
     options = exchange.write_options()
     facts = await joined_facts(exchange, query, options)
     with exchange.reporting_partial_writes():
@@ -362,27 +353,24 @@ async def _delete_all(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply(answer, safe=True)
 
 
-async def _repeat_delete_all(exchange: HttpExchange) -> web.StreamResponse:
+async def _repeat_delete_all(exchange: HttpExchange, query: DeleteFactsQuery) -> web.StreamResponse:
     """Answer a retry; with the request's own cursor if its first attempt stopped at the limit."""
-    query: DeleteFactsQuery = exchange.query()
     assert exchange.call_key is not None
     has_more = await exchange.call_key.flag(_MORE).earlier(exchange.commit_plainly, WriteOptions())
     cursor = (query.cursor or cursor_of((SEQUENCE_MASK,) * 3)) if has_more else None
     return exchange.reply({"deleted": 0, "kept": 0, "cursor": cursor})
 
 
-async def _resolve(exchange: HttpExchange) -> web.StreamResponse:
+async def _resolve(exchange: HttpExchange, body: ResolveFact) -> web.StreamResponse:
     """Settle the conflict of a fact."""
-    body: ResolveFact = await exchange.body()
     observed = None if body.observed is None else Observed.parse(body.observed)
     facts = await _changed_facts(exchange)
     work = facts.resolve(exchange.key, dot=body.dot, expect=observed, **body.said(exchange.plain))
     return await _outcome_response(exchange, await work)
 
 
-async def _relate(exchange: HttpExchange) -> web.StreamResponse:
+async def _relate(exchange: HttpExchange, body: RelateFacts) -> web.StreamResponse:
     """Store a verdict on the fact in the path and another one."""
-    body: RelateFacts = await exchange.body()
     facts = await _changed_facts(exchange)
     work = facts.relate(
         exchange.key, body.relation, body.other, judge=body.judge, version=body.version
@@ -393,17 +381,15 @@ async def _relate(exchange: HttpExchange) -> web.StreamResponse:
 # ------------------------------------------------------------------ versions and disagreements
 
 
-async def _history(exchange: HttpExchange) -> web.StreamResponse:
+async def _history(exchange: HttpExchange, query: FactHistoryQuery) -> web.StreamResponse:
     """Return a page of a fact's versions."""
-    query: FactHistoryQuery = exchange.query()
     facts = await joined_facts(exchange, query)
     page = await facts.history(exchange.key, after=query.cursor, limit=query.limit)
     return exchange.reply(page.as_value())
 
 
-async def _disagreements(exchange: HttpExchange) -> web.StreamResponse:
+async def _disagreements(exchange: HttpExchange, query: DisagreementsQuery) -> web.StreamResponse:
     """Stream disagreements, from a cursor or from now on."""
-    query: DisagreementsQuery = exchange.query()
     token = exchange.request.headers.get("Last-Event-ID") or query.after
     after = None if token is None else await exchange.unfolded(token)
     facts = facts_of(exchange, query)
@@ -453,9 +439,8 @@ async def _versions(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"versions": [asdict(one) for one in versions]})
 
 
-async def _write_instruction(exchange: HttpExchange) -> web.StreamResponse:
+async def _write_instruction(exchange: HttpExchange, body: WriteInstruction) -> web.StreamResponse:
     """Make a text the current version of an instruction."""
-    body: WriteInstruction = await exchange.body()
     options = exchange.write_options()
     await exchange.join_context()
     instructions = facts_of(exchange, None, options).instructions

@@ -25,7 +25,6 @@ from crdtmem.node.http.models.requests import Body, QueryModel
 from crdtmem.node.http.models.responses import AnswerModel, DotText, Gap
 from crdtmem.node.http.routes.values import PAST_REFUSALS, READ_HEADERS, WRITING, ReadQuery
 from crdtmem.node.http.routing import Route
-from crdtmem.replica.transaction import Transaction
 
 _FILES: Final = "/v1/spaces/{space}/files"
 _FILE: Final = f"{_FILES}/{{path}}"
@@ -209,9 +208,8 @@ async def _reply_with_content(
     return reply() if is_quick else await exchange.face.node.runtime.compute(reply)
 
 
-async def _list(exchange: HttpExchange) -> web.StreamResponse:
+async def _list(exchange: HttpExchange, query: FolderQuery) -> web.StreamResponse:
     """Return a page of the files in a folder."""
-    query: FolderQuery = exchange.query()
     files = await _files(exchange, query.as_of)
     rest = await files._page(query.folder, query.cursor, query.limit + 1)
     page = rest[: query.limit]
@@ -227,17 +225,15 @@ async def _read(exchange: HttpExchange) -> web.StreamResponse:
     return await _reply_with_content(exchange, "content", content, hash=hashed)
 
 
-async def _view(exchange: HttpExchange) -> web.StreamResponse:
+async def _view(exchange: HttpExchange, query: FileViewQuery) -> web.StreamResponse:
     """Return a file or a folder as a text for a model."""
-    query: FileViewQuery = exchange.query()
     files = await _files(exchange, query.as_of)
     text = await files.view(exchange.key, lines=(query.first, query.last))
     return await _reply_with_content(exchange, "text", text)
 
 
-async def _history(exchange: HttpExchange) -> web.StreamResponse:
+async def _history(exchange: HttpExchange, query: FileHistoryQuery) -> web.StreamResponse:
     """Return a page of the changes of the files that are or were at a path."""
-    query: FileHistoryQuery = exchange.query()
     versions = await (await _files(exchange)).history(exchange.key)
     dots = ["", *[version.dot for version in versions]]
     if query.cursor not in dots:
@@ -262,18 +258,16 @@ def _changed(exchange: HttpExchange, file: FileInfo | None) -> web.StreamRespons
     return exchange.reply({"file": file and asdict(file), "purged": 0, "repeated": False})
 
 
-async def _write(exchange: HttpExchange) -> web.StreamResponse:
+async def _write(exchange: HttpExchange, body: WriteFile) -> web.StreamResponse:
     """Write a whole file."""
-    body: WriteFile = await exchange.body()
     content = _content(exchange, body.content)
     base = None if body.base is None else _content(exchange, body.base)
     write = partial(Files._write_or_refuse, path=exchange.key, content=content, base=base)
     return _changed(exchange, await change_once(exchange, write))
 
 
-async def _change(exchange: HttpExchange) -> web.StreamResponse:
+async def _change(exchange: HttpExchange, body: FileChange) -> web.StreamResponse:
     """Create, edit, rename or purge."""
-    body: FileChange = await exchange.body()
     path = exchange.key
     if isinstance(body, PurgeFiles):
         purged = await change_once(exchange, partial(Files.purge, folder=path))
@@ -289,7 +283,7 @@ async def _change(exchange: HttpExchange) -> web.StreamResponse:
 
 async def _delete(exchange: HttpExchange) -> web.StreamResponse:
     """Delete a file or a folder."""
-    exchange.require("commit", (None, Transaction()))
+    exchange.require_writer()
     delete = partial(Files.delete, path=exchange.key, expect=exchange.query().expect)
     return _changed(exchange, await change_once(exchange, delete))
 

@@ -34,7 +34,7 @@ from crdtmem.node.http.routes.values import (
     prepared,
 )
 from crdtmem.node.http.routing import Route, text_of
-from crdtmem.replica.transaction import Transaction, WriteOptions
+from crdtmem.replica.transaction import WriteOptions
 
 _GROUPS: Final = "/v1/spaces/{space}/stream/{key}/groups"
 _CONSUMER: Final = f"{_GROUPS}/{{group}}/consumers/{{consumer}}"
@@ -183,15 +183,14 @@ def _stream(exchange: HttpExchange, options: WriteOptions) -> Stream[Any]:
 
 def _name(exchange: HttpExchange) -> ConsumerName:
     """Return the consumer in the path; raises ``Forbidden`` unless the API key may consume."""
-    exchange.require("commit", (None, Transaction()))
+    exchange.require_writer()
     exchange.require("events", (exchange.space,))
     key_id = "" if exchange.grant is None else exchange.grant.key_id
     return ConsumerName(key_id, exchange.space, *map(text_of, exchange.target.variables[1:]))
 
 
-async def _list_groups(exchange: HttpExchange) -> web.StreamResponse:
+async def _list_groups(exchange: HttpExchange, query: GroupsQuery) -> web.StreamResponse:
     """Return a page of groups."""
-    query: GroupsQuery = exchange.query()
     await exchange.join_context()
     stream = _stream(exchange, WriteOptions())
     groups = await stream.list_groups(after=query.after, limit=query.limit)
@@ -212,9 +211,8 @@ async def _read_group(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({**group.as_value(), "behind": await stream.lag(group)})
 
 
-async def _take(exchange: HttpExchange) -> web.StreamResponse:
+async def _take(exchange: HttpExchange, body: TakeEvents) -> web.StreamResponse:
     """Return a consumer's next events; it joins its group first if need be."""
-    body: TakeEvents = await exchange.body()
     options, wait_ms = exchange.write_options(), exchange.limited_ms(body.wait_ms)
     await exchange.join_context()
     exchange.release_admission()
@@ -298,9 +296,8 @@ async def _commit(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"repeated": False}, context=str(session.context))
 
 
-async def _fail(exchange: HttpExchange) -> web.StreamResponse:
+async def _fail(exchange: HttpExchange, body: FailEvent) -> web.StreamResponse:
     """Count a failed attempt at an event."""
-    body: FailEvent = await exchange.body()
     async with exchange.face.consumers.use(_name(exchange), exchange.credential) as consumer:
         subscription = _holder_of(consumer, body.batch)
         rejected = await subscription.fail(body.dot, body.error, retry_ms=body.retry_ms)

@@ -57,18 +57,16 @@ class MomentQuery(QueryModel):
     )
 
 
-async def _read_history(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_history(exchange: HttpExchange, query: HistoryQuery) -> web.StreamResponse:
     """Return a page of a key's versions, once ``X-Context`` has been joined."""
-    page = exchange.query()
     await exchange.join_context()
-    body = (exchange.space, exchange.datatype, exchange.key, page.cursor, page.limit)
+    body = (exchange.space, exchange.datatype, exchange.key, query.cursor, query.limit)
     history: KeyHistory = await exchange.ask("history", body)
     return exchange.reply(history.as_value())
 
 
-async def _find_moment(exchange: HttpExchange) -> web.StreamResponse:
+async def _find_moment(exchange: HttpExchange, query: MomentQuery) -> web.StreamResponse:
     """Return the context of a time or an event, once ``X-Context`` has been joined."""
-    query = exchange.query()
     context = await exchange.wait_for_context()
     at_us = query.at_us
     if query.at is not None:

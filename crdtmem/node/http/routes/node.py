@@ -192,34 +192,29 @@ async def _lost_writes(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"writes": await exchange.gather("rescue_list", ())})
 
 
-async def _install_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _install_key(exchange: HttpExchange, body: InstallKey) -> web.StreamResponse:
     """Add a key to the rings of all nodes."""
-    body: InstallKey = await exchange.body()
     return await _rotate(exchange, "install", exchange.plain(body.key), body.timeout_ms)
 
 
-async def _use_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _use_key(exchange: HttpExchange, body: NamedKey) -> web.StreamResponse:
     """Make a key the one that all nodes seal with."""
-    body: NamedKey = await exchange.body()
     return await _rotate(exchange, "use", int(body.key, 16), body.timeout_ms)
 
 
-async def _remove_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _remove_key(exchange: HttpExchange, body: RemoveKey) -> web.StreamResponse:
     """Remove a key from the rings of all nodes."""
-    body: RemoveKey = await exchange.body()
     action = "remove_compromised" if body.compromised else "remove"
     return await _rotate(exchange, action, int(body.key, 16), body.timeout_ms)
 
 
-async def _revoke_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _revoke_key(exchange: HttpExchange, body: NamedKey) -> web.StreamResponse:
     """End a key at once, even a removed one: no node opens messages with it any more."""
-    body: NamedKey = await exchange.body()
     return await _rotate(exchange, "revoke", int(body.key, 16), body.timeout_ms)
 
 
-async def _exchange_keys(exchange: HttpExchange) -> web.StreamResponse:
+async def _exchange_keys(exchange: HttpExchange, body: ExchangeKeys) -> web.StreamResponse:
     """Replace all keys by a new one."""
-    body: ExchangeKeys = await exchange.body()
     return await _rotate(exchange, "exchange", None, body.timeout_ms)
 
 

@@ -220,17 +220,15 @@ class IndexesAnswer(AnswerModel):
     indexes: list[IndexAnswer]
 
 
-async def _recall(exchange: HttpExchange) -> web.StreamResponse:
+async def _recall(exchange: HttpExchange, body: RecallFacts) -> web.StreamResponse:
     """Return the facts that answer a question best."""
-    body: RecallFacts = await exchange.body()
     found = await facts_of(exchange, body).recall(body.question, **await body.arguments(exchange))
     answer = found.as_value()
     return exchange.reply(answer, context=answer["context"])
 
 
-async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
+async def _assemble(exchange: HttpExchange, body: AssembleFacts) -> web.StreamResponse:
     """Return the answers to a question as one text for a prompt."""
-    body: AssembleFacts = await exchange.body()
     arguments = await body.arguments(exchange)
     if (wanted := body.events) is not None:
         if body.as_of:
@@ -248,9 +246,8 @@ async def _assemble(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply(answer, context=None if made.events else answer["context"])
 
 
-async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
+async def _prompt(exchange: HttpExchange, body: PromptFacts) -> web.StreamResponse:
     """Return the memories for a conversation as one text."""
-    body: PromptFacts = await exchange.body()
     made = await (await joined_facts(exchange, body))._prompt(
         PromptRequest.of(exchange.plain(body.messages), body.conversation, body.budget_tokens)
     )
@@ -267,9 +264,8 @@ async def _index(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"indexes": await exchange.ask("index", (exchange.space, "status"))})
 
 
-async def _verify(exchange: HttpExchange) -> web.StreamResponse:
+async def _verify(exchange: HttpExchange, body: VerifyIndex) -> web.StreamResponse:
     """Compare an index with memory, and repair it if asked to."""
-    body: VerifyIndex = await exchange.body()
     action = "repair" if body.repair else "verify"
     (report,) = await exchange.ask("index", (exchange.space, action))
     return exchange.reply(report)

@@ -15,7 +15,6 @@ from crdtmem.node.http.models.requests import Body, DotText, Value
 from crdtmem.node.http.models.responses import ContextAnswer
 from crdtmem.node.http.routes.values import WRITING
 from crdtmem.node.http.routing import Route
-from crdtmem.replica.transaction import Transaction
 
 
 class DecidedPart(Body):
@@ -42,14 +41,13 @@ class SettleConflict(Body):
     parts: Annotated[list[DecidedPart], Field(strict=False)] = Field([])
 
 
-async def _settle(exchange: HttpExchange) -> web.StreamResponse:
+async def _settle(exchange: HttpExchange, body: SettleConflict) -> web.StreamResponse:
     """Settle a conflict by a side, or part by part."""
-    body: SettleConflict = await exchange.body()
     parts = {
         tuple(part.path): exchange.plain(part.value) if "value" in part.model_fields_set else ABSENT
         for part in body.parts
     }
-    exchange.require("commit", (None, Transaction()))
+    exchange.require_writer()
     await exchange.join_context()
     # A long file takes several commits.
     async with SeveralCommits(exchange).session() as session:

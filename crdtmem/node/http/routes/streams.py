@@ -86,9 +86,8 @@ class EventsPage(AnswerModel):
     lacking: bool = Field(description="Whether older events are still on their way to this node.")
 
 
-async def _read_events(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_events(exchange: HttpExchange, query: EventsQuery) -> web.StreamResponse:
     """Return the next events of a stream, once ``X-Context`` has been joined."""
-    query = exchange.query()
     await exchange.join_context()
     memory, place = RequestBackend(exchange), (exchange.space, exchange.key)
     read = partial(memory.read_events, *place)

@@ -168,9 +168,8 @@ class Erasures(AnswerModel):
     erasures: list[ErasureAnswer]
 
 
-async def _find(exchange: HttpExchange) -> web.StreamResponse:
+async def _find(exchange: HttpExchange, body: FindMentions) -> web.StreamResponse:
     """Return the entries that match."""
-    body: FindMentions = await exchange.body()
     with concerning([tuple(body.space)] if body.space else ()):
         await exchange.join_context()
     found = await RequestBackend(exchange).mentions(
@@ -184,9 +183,8 @@ async def _find(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"mentions": [mention.as_value() for mention in found]})
 
 
-async def _erase(exchange: HttpExchange) -> web.StreamResponse:
+async def _erase(exchange: HttpExchange, body: EraseSubject) -> web.StreamResponse:
     """Erase the data of a person."""
-    body: EraseSubject = await exchange.body()
     places = [_mention(place) for place in body.places]
     # The erasure keeps the key itself. A record of the request would confirm a guess of the name.
     if (key := exchange.call_key) is not None:
@@ -213,9 +211,8 @@ def _mention(place: ErasedPlace) -> Mention:
     return Mention(*named, "", "", "", 0, place.dot, (), ())
 
 
-async def _receipt(exchange: HttpExchange) -> web.StreamResponse:
+async def _receipt(exchange: HttpExchange, body: ReceiptOf) -> web.StreamResponse:
     """Return the receipt of an erasure."""
-    body: ReceiptOf = await exchange.body()
     await exchange.join_context()
     return exchange.reply(await RequestBackend(exchange).receipt(body.id, subject=body.subject))
 

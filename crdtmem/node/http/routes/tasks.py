@@ -202,9 +202,8 @@ async def _tasks(exchange: HttpExchange) -> Tasks[Any]:
     return (await session_of(exchange)).space(exchange.space).tasks
 
 
-async def _add(exchange: HttpExchange) -> web.StreamResponse:
+async def _add(exchange: HttpExchange, body: AddTask) -> web.StreamResponse:
     """Add a task."""
-    body: AddTask = await exchange.body()
     given = {**body.model_dump(), "value": exchange.plain(body.value)}
     request = await TaskRequest.of(exchange)
     if is_retry := exchange.is_repeated:
@@ -226,9 +225,8 @@ async def _add(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({**task.as_value(), "added": added}, status=201)
 
 
-async def _claim(exchange: HttpExchange) -> web.StreamResponse:
+async def _claim(exchange: HttpExchange, body: ClaimTask) -> web.StreamResponse:
     """Claim the next task. A retry gets the same task, or none if that claim has ended."""
-    body: ClaimTask = await exchange.body()
     request = await TaskRequest.of(exchange)
     exchange.release_admission()
     tasks, wait_ms = request.tasks, max(exchange.timeout_ms(), 1)
@@ -247,9 +245,8 @@ async def _claim(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"task": None if task is None else task.as_value()})
 
 
-async def _change(exchange: HttpExchange) -> web.StreamResponse:
+async def _change(exchange: HttpExchange, body: ChangeTask) -> web.StreamResponse:
     """Change a task."""
-    body: ChangeTask = await exchange.body()
     request = await TaskRequest.of(exchange)
     if exchange.is_repeated:
         return exchange.reply({"until_us": request.outcome})
@@ -269,9 +266,8 @@ async def _change(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply({"until_us": until_us})
 
 
-async def _get(exchange: HttpExchange) -> web.StreamResponse:
+async def _get(exchange: HttpExchange, query: TaskQuery) -> web.StreamResponse:
     """Return a task, at once or when it has ended."""
-    query: TaskQuery = exchange.query()
     tasks = await _tasks(exchange)
     task = await tasks.get(exchange.key)
     if task is None:
@@ -287,9 +283,8 @@ async def _counts(exchange: HttpExchange) -> web.StreamResponse:
     return exchange.reply((await (await _tasks(exchange)).counts()).as_value())
 
 
-async def _list(exchange: HttpExchange) -> web.StreamResponse:
+async def _list(exchange: HttpExchange, query: TasksQuery) -> web.StreamResponse:
     """Return a page of tasks."""
-    query: TasksQuery = exchange.query()
     tasks = await _tasks(exchange)
     found = await tasks.list(query.state or "", after=query.after, limit=query.limit)
     return await exchange.reply_long({"tasks": [task.as_value() for task in found]})

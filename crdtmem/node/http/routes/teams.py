@@ -51,9 +51,8 @@ async def _session(exchange: HttpExchange, options: WriteOptions | None = None) 
     return Session(RequestBackend(exchange), options or WriteOptions())
 
 
-async def _share(exchange: HttpExchange) -> web.StreamResponse:
+async def _share(exchange: HttpExchange, body: ShareFinding) -> web.StreamResponse:
     """Store a finding."""
-    body: ShareFinding = await exchange.body()
     session = await _session(exchange, exchange.write_options())
     team = _team(exchange, half_life_ms=body.half_life_ms)
     findings = Findings(session, team, body.agent, body.conversation)
@@ -63,9 +62,8 @@ async def _share(exchange: HttpExchange) -> web.StreamResponse:
         return await _written(exchange, findings, shared.fact_id, shared.committed)
 
 
-async def _settle(exchange: HttpExchange) -> web.StreamResponse:
+async def _settle(exchange: HttpExchange, body: SettleFinding) -> web.StreamResponse:
     """Settle a topic, or answer the retry of that request."""
-    body: SettleFinding = await exchange.body()
     session = await _session(exchange, exchange.write_options())
     findings = Findings(session, _team(exchange, ttl_ms=_ttl_ms(body)), body.agent)
     topic = await findings.topic(body.topic)
@@ -89,16 +87,14 @@ async def _written(
     return exchange.reply(answer, context=str(committed.context), safe=True)
 
 
-async def _topic(exchange: HttpExchange) -> web.StreamResponse:
+async def _topic(exchange: HttpExchange, query: TopicQuery) -> web.StreamResponse:
     """Return a topic with all its sides."""
-    query: TopicQuery = exchange.query()
     findings = Findings(await _session(exchange), _team(exchange, by_record=query.by_record))
     return exchange.reply((await findings.topic(query.topic)).as_value())
 
 
-async def _prompt(exchange: HttpExchange) -> web.StreamResponse:
+async def _prompt(exchange: HttpExchange, query: TeamPromptQuery) -> web.StreamResponse:
     """Return the findings for a request."""
-    query: TeamPromptQuery = exchange.query()
     findings = Findings(await _session(exchange), _team(exchange, by_record=query.by_record))
     return exchange.reply(prompt_value(await findings.prompt(query.question, query.budget_tokens)))
 

@@ -178,9 +178,8 @@ async def _read_key(exchange: HttpExchange) -> web.StreamResponse:
     return await exchange.reply_reading(await exchange.ask("read", body), siblings=siblings)
 
 
-async def _read_member(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_member(exchange: HttpExchange, query: PartQuery) -> web.StreamResponse:
     """Return a map or a set, or one member of it."""
-    query = exchange.query()
     if query.member is None:
         return await _read_key(exchange)
     as_of = await exchange.moment(query.as_of)
@@ -191,25 +190,23 @@ async def _read_member(exchange: HttpExchange) -> web.StreamResponse:
     return await exchange.reply_reading(reading, siblings=query.siblings)
 
 
-async def _list_keys(exchange: HttpExchange) -> web.StreamResponse:
+async def _list_keys(exchange: HttpExchange, query: KeysQuery) -> web.StreamResponse:
     """Return a page of keys."""
-    page = exchange.query()
-    after = position_of(page.cursor, str)
+    after = position_of(query.cursor, str)
     await exchange.join_context()
     # One key more than the limit shows whether there is another page.
     keys = await value_keys(
-        RequestBackend(exchange), exchange.space, exchange.datatype, prefix=page.prefix,
-        after=after or "", limit=page.limit + 1, reverse=page.reverse,
+        RequestBackend(exchange), exchange.space, exchange.datatype, prefix=query.prefix,
+        after=after or "", limit=query.limit + 1, reverse=query.reverse,
     )  # fmt: skip
-    more = len(keys) > page.limit
-    keys = keys[: page.limit]
+    more = len(keys) > query.limit
+    keys = keys[: query.limit]
     cursor = cursor_of(keys[-1]) if more else None
     return exchange.reply({"keys": keys, "cursor": cursor}, safe=True)
 
 
-async def _read_log(exchange: HttpExchange) -> web.StreamResponse:
+async def _read_log(exchange: HttpExchange, query: LogQuery) -> web.StreamResponse:
     """Return a log, or a page of its entries."""
-    query = exchange.query()
     if query.last is None and query.before is None:
         return await _read_key(exchange)
     as_of = await exchange.moment(query.as_of)
@@ -336,9 +333,8 @@ async def _write_key(exchange: HttpExchange) -> web.StreamResponse:
     return await commit_prepared(exchange, await exchange.read(make))
 
 
-async def _change_budget(exchange: HttpExchange) -> web.StreamResponse:
+async def _change_budget(exchange: HttpExchange, body: OperationBody) -> web.StreamResponse:
     """Perform one operation on a bounded counter; a ``consume`` may wait for rights."""
-    body: OperationBody = await exchange.body()
     wanted = body.at(exchange.space, exchange.route.datatype, exchange.key, exchange.plain)
     if not isinstance(body, Consume) or not body.timeout_ms:
         return await commit(exchange, [wanted])
@@ -361,9 +357,8 @@ async def _change_budget(exchange: HttpExchange) -> web.StreamResponse:
     return answer
 
 
-async def _delete_key(exchange: HttpExchange) -> web.StreamResponse:
+async def _delete_key(exchange: HttpExchange, query: DeleteQuery) -> web.StreamResponse:
     """Remove the entries of one key."""
-    query = exchange.query()
     dots = observed_dots(query.observed, query.expect)
     options = None
     if dots is not None:

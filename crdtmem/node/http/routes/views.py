@@ -134,9 +134,8 @@ def _shown(body: AnyView | None, value: Any) -> dict[str, Any]:
     return {"windows": windows}
 
 
-async def _view(exchange: HttpExchange) -> web.StreamResponse:
+async def _view(exchange: HttpExchange, body: AnyView) -> web.StreamResponse:
     """Return the value of a ready-made view."""
-    body: AnyView = await exchange.body()
     fold, overlap = fold_of(body), 1
     if isinstance(body, TimeWindowsView) and body.step_ms is not None:
         overlap = -(-body.size_ms // body.step_ms)
@@ -180,9 +179,8 @@ async def _summary(exchange: HttpExchange) -> web.StreamResponse:
     return await exchange.reply_long(shown)
 
 
-async def _audit(exchange: HttpExchange) -> web.StreamResponse:
+async def _audit(exchange: HttpExchange, query: RunQuery) -> web.StreamResponse:
     """Return the events of a run, with what was known, answered and undone."""
-    query: RunQuery = exchange.query()
     await exchange.join_context()
     backend = BoundedEvents(exchange, _AUDITED_WEIGHT, keyed=True)
     events = await audit(backend, exchange.space, exchange.key, query.last)
