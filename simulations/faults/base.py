@@ -84,7 +84,7 @@ class Lasting(Fault):
 
 
 class OfOneMachine(Fault):
-    """A fault of one ``machine``, for ``for_us``."""
+    """A fault of one ``machine``, by default for ``for_us``."""
 
     def draw(self, random: Random, shape: Shape) -> dict[str, Any]:
         """Draw the machine, further arguments, and the duration."""
@@ -95,32 +95,40 @@ class OfOneMachine(Fault):
         """Draw further arguments; by default there are none."""
         return {}
 
+    def apply(self, world: World, arguments: Arguments) -> None:
+        """Cause the fault, if its machine exists."""
+        for machine in machines_named(world, arguments["machine"]):
+            self.hit(world, machine, arguments)
+
+    @abstractmethod
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
+        """Cause the fault on a machine."""
+
 
 class Downtime(OfOneMachine):
     """A machine goes down, and starts again after ``for_us``."""
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Take the machine down, and schedule its start."""
-        for machine in machines_named(world, arguments["machine"]):
-            self.take_down(world, machine, arguments)
-            restart_later(world, machine, int(arguments["for_us"]))
+        self.take_down(world, machine, arguments)
+        restart_later(world, machine, int(arguments["for_us"]))
 
     @abstractmethod
     def take_down(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """End the process, now or soon. It may be down already."""
 
 
-class Impairment(OfOneMachine, Lasting):
+class Impairment(OfOneMachine):
     """A machine is impaired for ``for_us``."""
 
-    def strike(self, world: World, arguments: Arguments) -> None:
-        """Start the fault on the machine."""
-        for machine in machines_named(world, arguments["machine"]):
-            self.begin(world, machine, arguments)
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
+        """Start the fault, and schedule its end."""
+        self.begin(world, machine, arguments)
+        world.kernel.after(int(arguments["for_us"]), self._lift, world, machine.name)
 
-    def lift(self, world: World, arguments: Arguments) -> None:
-        """End the fault on the machine."""
-        for machine in machines_named(world, arguments["machine"]):
+    def _lift(self, world: World, name: str) -> None:
+        """End the fault, unless the machine was removed meanwhile."""
+        for machine in machines_named(world, name):
             self.end(world, machine)
 
     @abstractmethod
@@ -154,6 +162,13 @@ def restart_later(world: World, machine: Machine, after_us: int) -> None:
     """Schedule a machine's start, with further attempts in case its disk fails."""
     for attempt in range(_TRIES):
         world.kernel.after(after_us << attempt, machine.start)
+
+
+def cut_off(world: World, names: list[str], for_us: int) -> None:
+    """Cut some machines off from all others for a while."""
+    others = [name for name in world.machines if name not in names]
+    world.network.cut(names, others)
+    world.kernel.after(for_us, world.network.heal, names, others)
 
 
 def is_held_elsewhere(world: World, machine: Machine) -> bool:

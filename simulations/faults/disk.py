@@ -25,7 +25,6 @@ from simulations.faults.base import (
     Shape,
     is_held_elsewhere,
     later,
-    machines_named,
     restart_later,
 )
 from simulations.node import Machine
@@ -100,7 +99,7 @@ class FailingDisk(Impairment):
         world.note("disk mended", machine.name)
 
 
-class AmbiguousSync(Fault):
+class AmbiguousSync(OfOneMachine):
     """One failed sync, whose data may have been written."""
 
     name = "ambiguous_sync"
@@ -116,16 +115,15 @@ class AmbiguousSync(Fault):
             "reopens": random.randint(0, 3),
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Prepare the failures."""
-        for machine in machines_named(world, arguments["machine"]):
-            faults = machine.device.faults
-            failed = StoreFailed("fsync failed: EIO", hint="the store will be reopened")
-            faults.fail_sync(
-                failed, after=int(arguments["after"]), survives=bool(arguments["survives"])
-            )
-            for _ in range(int(arguments["reopens"])):
-                faults.fail_reopen(StoreFailed("open failed: EIO", hint="try again"))
+        faults = machine.device.faults
+        failed = StoreFailed("fsync failed: EIO", hint="the store will be reopened")
+        faults.fail_sync(
+            failed, after=int(arguments["after"]), survives=bool(arguments["survives"])
+        )
+        for _ in range(int(arguments["reopens"])):
+            faults.fail_reopen(StoreFailed("open failed: EIO", hint="try again"))
 
 
 class _Harm(Downtime):
@@ -214,10 +212,9 @@ class TornWrite(OfOneMachine):
     kind = "disk"
     about = "a machine dies during a commit, and the last record is half written"
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Wait for a commit, and crash the machine within it."""
-        for machine in machines_named(world, arguments["machine"]):
-            self._wait(world, machine, int(arguments["for_us"]), _ATTEMPTS)
+        self._wait(world, machine, int(arguments["for_us"]), _ATTEMPTS)
 
     def _wait(self, world: World, machine: Machine, for_us: int, attempts_left: int) -> None:
         executor = machine.executor

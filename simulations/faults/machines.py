@@ -23,7 +23,9 @@ from simulations.faults.base import (
     Downtime,
     Fault,
     Impairment,
+    OfOneMachine,
     Shape,
+    cut_off,
     later,
     machines_named,
 )
@@ -31,7 +33,7 @@ from simulations.node import Machine
 from simulations.world import SECOND, World
 
 
-class Skew(Fault):
+class Skew(OfOneMachine):
     """A clock that is set to a wrong time."""
 
     name = "skew"
@@ -43,14 +45,13 @@ class Skew(Fault):
         by_us = int(1_000 * (30 * DAY_US // 1_000) ** random.random())
         return {"machine": shape.one(random), "by_us": random.choice((-1, 1)) * by_us}
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Shift the clock."""
-        for machine in machines_named(world, arguments["machine"]):
-            machine.clock.jump(int(arguments["by_us"]))
-            world.note("skew", machine.name, number=int(arguments["by_us"]))
+        machine.clock.jump(int(arguments["by_us"]))
+        world.note("skew", machine.name, number=int(arguments["by_us"]))
 
 
-class Jumps(Fault):
+class Jumps(OfOneMachine):
     """A clock that jumps back and forth."""
 
     name = "jumps"
@@ -68,14 +69,13 @@ class Jumps(Fault):
             ],
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Schedule the jumps."""
-        for machine in machines_named(world, arguments["machine"]):
-            for number, by_us in enumerate(arguments["jumps_us"]):
-                later(world, number * int(arguments["every_us"]), machine.clock.jump, by_us)
+        for number, by_us in enumerate(arguments["jumps_us"]):
+            later(world, number * int(arguments["every_us"]), machine.clock.jump, by_us)
 
 
-class Drift(Fault):
+class Drift(OfOneMachine):
     """A clock that runs fast or slow."""
 
     name = "drift"
@@ -87,10 +87,9 @@ class Drift(Fault):
         parts = int(10 * 20_000 ** random.random())
         return {"machine": shape.one(random), "ppm": random.choice((-1, 1)) * parts}
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Change the clock's rate."""
-        for machine in machines_named(world, arguments["machine"]):
-            machine.clock.drift(int(arguments["ppm"]))
+        machine.clock.drift(int(arguments["ppm"]))
 
 
 class Crash(Downtime):
@@ -126,7 +125,7 @@ class Die(Downtime):
             machine.crash_after_effects = int(arguments["effects"])
 
 
-class CrashLoop(Fault):
+class CrashLoop(OfOneMachine):
     """A process that dies again and again."""
 
     name = "crash_loop"
@@ -141,13 +140,12 @@ class CrashLoop(Fault):
             "every_us": int(5_000 * 400 ** random.random()),
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Schedule crashes and starts by turns."""
         every_us = int(arguments["every_us"])
-        for machine in machines_named(world, arguments["machine"]):
-            for number in range(int(arguments["times"])):
-                later(world, number * every_us, machine.crash)
-                world.kernel.after(number * every_us + every_us // 8, machine.start)
+        for number in range(int(arguments["times"])):
+            later(world, number * every_us, machine.crash)
+            world.kernel.after(number * every_us + every_us // 8, machine.start)
 
 
 class Stop(Downtime):
@@ -178,7 +176,7 @@ class Pause(Impairment):
         machine.resume()
 
 
-class Freeze(Fault):
+class Freeze(OfOneMachine):
     """A process that stands still for seconds, and hears its clients before its peers."""
 
     name = "freeze"
@@ -193,15 +191,12 @@ class Freeze(Fault):
             "cut_us": random.choice((0, 100_000, 3 * SECOND)),
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Pause the process and cut it off; schedule the end of both."""
         for_us, cut_us = int(arguments["for_us"]), int(arguments["cut_us"])
-        for machine in machines_named(world, arguments["machine"]):
-            sides = [machine.name], [name for name in world.machines if name != machine.name]
-            machine.pause()
-            world.network.cut(*sides)
-            world.kernel.after(for_us, machine.resume)
-            world.kernel.after(for_us + cut_us, world.network.heal, *sides)
+        machine.pause()
+        world.kernel.after(for_us, machine.resume)
+        cut_off(world, [machine.name], for_us + cut_us)
 
 
 FREEZES: Final[tuple[Fault, ...]] = (Freeze(),)

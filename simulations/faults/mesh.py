@@ -28,8 +28,10 @@ from simulations.faults.base import (
     Arguments,
     Downtime,
     Fault,
-    Lasting,
+    Impairment,
+    OfOneMachine,
     Shape,
+    cut_off,
     later,
     machines_named,
     restart_later,
@@ -50,7 +52,7 @@ _HIGHEST: Final = (1 << 48) - 1
 _LIES: Final = ("accuse", "bury", "farewell", "raise", "relive", "move", "invent")
 
 
-class Stutter(Lasting):
+class Stutter(Impairment):
     """A process with a busy event loop."""
 
     name = "stutter"
@@ -67,18 +69,16 @@ class Stutter(Lasting):
             "for_us": shape.duration_us(random),
         }
 
-    def strike(self, world: World, arguments: Arguments) -> None:
+    def begin(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Schedule the pauses."""
         still_us, every_us = int(arguments["still_us"]), int(arguments["every_us"])
-        for machine in machines_named(world, arguments["machine"]):
-            for at_us in range(0, int(arguments["for_us"]), every_us):
-                later(world, at_us, machine.pause)
-                later(world, at_us + still_us, machine.resume)
+        for at_us in range(0, int(arguments["for_us"]), every_us):
+            later(world, at_us, machine.pause)
+            later(world, at_us + still_us, machine.resume)
 
-    def lift(self, world: World, arguments: Arguments) -> None:
+    def end(self, world: World, machine: Machine) -> None:
         """Continue the process."""
-        for machine in machines_named(world, arguments["machine"]):
-            machine.resume()
+        machine.resume()
 
 
 class MassRestart(Fault):
@@ -149,8 +149,7 @@ class RotateKeys(Fault):
                 machine.crash()
                 restart_later(world, machine, for_us)
             else:
-                world.network.cut([absent], others)
-                world.kernel.after(for_us, world.network.heal, [absent], others)
+                cut_off(world, [absent], for_us)
         if others:
             key = world.kernel.random(f"keys/{world.kernel.now_us}").randbytes(_KEY_BYTES)
             every_us = int(arguments["every_us"])
@@ -190,7 +189,7 @@ class RotateKeys(Fault):
         return mesh.remove_key(ring.live[-1].id, now, wall)
 
 
-class Liar(Fault):
+class Liar(OfOneMachine):
     """A member that forges messages."""
 
     name = "liar"
@@ -207,12 +206,11 @@ class Liar(Fault):
             "every_us": int(5_000 * 100 ** random.random()),
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Schedule the lies."""
-        for liar in machines_named(world, arguments["machine"]):
-            for number in range(int(arguments["times"])):
-                late_us = number * int(arguments["every_us"])
-                later(world, late_us, self._lie, world, liar, number, arguments)
+        for number in range(int(arguments["times"])):
+            late_us = number * int(arguments["every_us"])
+            later(world, late_us, self._lie, world, machine, number, arguments)
 
     def _lie(self, world: World, liar: Machine, number: int, arguments: Arguments) -> None:
         for victim in machines_named(world, arguments["victim"]):

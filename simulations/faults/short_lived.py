@@ -10,7 +10,15 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from simulations.faults.base import Arguments, Fault, Shape, later, machines_named, restart_later
+from simulations.faults.base import (
+    Arguments,
+    Fault,
+    Shape,
+    cut_off,
+    later,
+    machines_named,
+    restart_later,
+)
 from simulations.node import Machine
 from simulations.operators import add_short_lived, retire, terminate
 from simulations.world import World
@@ -46,12 +54,7 @@ class ShortLived(Fault):
             later(world, for_us + cut_us // 8, self._end, world, machine, end)
             names.append(machine.name)
         if cut_us:
-            later(world, for_us, self._cut_off, world, names, cut_us)
-
-    def _cut_off(self, world: World, names: list[str], for_us: int) -> None:
-        others = [name for name in world.machines if name not in names]
-        world.network.cut(names, others)
-        world.kernel.after(for_us, world.network.heal, names, others)
+            later(world, for_us, cut_off, world, names, cut_us)
 
     def _end(self, world: World, machine: Machine, end: str) -> None:
         if end == "retires":

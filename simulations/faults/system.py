@@ -18,7 +18,9 @@ from simulations.faults.base import (
     Arguments,
     Downtime,
     Fault,
+    OfOneMachine,
     Shape,
+    cut_off,
     is_held_elsewhere,
     later,
     machines_named,
@@ -51,7 +53,7 @@ class RegionLoss(Fault):
                 restart_later(world, machine, int(arguments["for_us"]))
 
 
-class Absence(Fault):
+class Absence(OfOneMachine):
     """A long absence of one machine."""
 
     name = "absence"
@@ -63,13 +65,12 @@ class Absence(Fault):
         for_us = int(shape.safety_us * random.uniform(0.4, 0.95))
         return {"machine": shape.one(random), "for_us": for_us}
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Stop the machine, and cut the logs of the others before it returns."""
         for_us = int(arguments["for_us"])
-        for machine in machines_named(world, arguments["machine"]):
-            machine.stop()
-            later(world, for_us * 9 // 10, self._cut_logs, world, machine)
-            restart_later(world, machine, for_us)
+        machine.stop()
+        later(world, for_us * 9 // 10, self._cut_logs, world, machine)
+        restart_later(world, machine, for_us)
 
     def _cut_logs(self, world: World, absent: Machine) -> None:
         for machine in world.up():
@@ -77,7 +78,7 @@ class Absence(Fault):
                 cut_log(machine)
 
 
-class RestoredBackup(Fault):
+class RestoredBackup(OfOneMachine):
     """A store that is set back to a backup."""
 
     name = "restored_backup"
@@ -93,12 +94,11 @@ class RestoredBackup(Fault):
             "hidden": random.random() < 0.3,
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Copy the store now, and restore the copy later."""
-        for machine in machines_named(world, arguments["machine"]):
-            backup = machine.device.disk.copy()
-            age_us = int(arguments["age_us"])
-            later(world, age_us, self._restore, world, machine, backup, arguments)
+        backup = machine.device.disk.copy()
+        age_us = int(arguments["age_us"])
+        later(world, age_us, self._restore, world, machine, backup, arguments)
 
     def _restore(
         self, world: World, machine: Machine, backup: MemoryDisk, arguments: Arguments
@@ -115,7 +115,7 @@ class RestoredBackup(Fault):
         restart_later(world, machine, int(arguments["for_us"]))
 
 
-class Clone(Fault):
+class Clone(OfOneMachine):
     """A machine that runs twice."""
 
     name = "clone"
@@ -126,23 +126,18 @@ class Clone(Fault):
         """Draw the machine, and whether the copy can detect that it is one."""
         return {"machine": shape.one(random), "hidden": random.random() < 0.3, "apart_us": 0}
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Copy the machine's disk to a new one, and start that."""
-        for machine in machines_named(world, arguments["machine"]):
-            name = f"{machine.name}-copy"
-            if name in world.machines or len(world.machines) >= _MOST_MACHINES:
-                continue
-            copy = world.add(name, machine.region)
-            copy.configure_peers([machine.name, *machine.known])
-            hidden = bool(arguments.get("hidden"))
-            copy.device.disk.restore(machine.device.disk.copy(), with_mark=hidden)
-            if hidden:
-                copy.device.disk.inode = machine.device.disk.inode
-            world.sometimes("a store cloned")
-            world.harmed(copy, "restored")
-            if arguments.get("apart_us"):
-                self._part(world, machine, copy, int(arguments["apart_us"]))
-            copy.start()
+        name = f"{machine.name}-copy"
+        if name in world.machines or len(world.machines) >= _MOST_MACHINES:
+            return
+        copy = world.add(name, machine.region)
+        copy.configure_peers([machine.name, *machine.known])
+        world.sometimes("a store cloned")
+        copy_disk(world, machine, copy, hidden=bool(arguments.get("hidden")))
+        if arguments.get("apart_us"):
+            self._part(world, machine, copy, int(arguments["apart_us"]))
+        copy.start()
 
     def _part(self, world: World, machine: Machine, copy: Machine, for_us: int) -> None:
         """Connect half of the other machines to the original only, and half to the copy."""
@@ -195,7 +190,7 @@ class Join(Fault):
             machine.start()
 
 
-class Evict(Fault):
+class Evict(OfOneMachine):
     """An evicted member that returns."""
 
     name = "evict"
@@ -212,21 +207,18 @@ class Evict(Fault):
             "for_us": shape.duration_us(random),
         }
 
-    def apply(self, world: World, arguments: Arguments) -> None:
+    def hit(self, world: World, machine: Machine, arguments: Arguments) -> None:
         """Bring the machine into that state, and evict it a little later."""
-        for victim in machines_named(world, arguments["machine"]):
-            if not victim.up:
-                continue
-            replica = victim.engine.replica_id
-            after_us, for_us = int(arguments["after_us"]), int(arguments["for_us"])
-            if arguments["condition"] == "down":
-                victim.crash(silent=True)
-                restart_later(world, victim, after_us + for_us)
-            elif arguments["condition"] == "isolated":
-                others = [name for name in world.machines if name != victim.name]
-                world.network.cut([victim.name], others)
-                world.kernel.after(after_us + for_us, world.network.heal, [victim.name], others)
-            later(world, after_us, self._evict, world, victim.name, replica, arguments)
+        if not machine.up:
+            return
+        replica = machine.engine.replica_id
+        after_us, for_us = int(arguments["after_us"]), int(arguments["for_us"])
+        if arguments["condition"] == "down":
+            machine.crash(silent=True)
+            restart_later(world, machine, after_us + for_us)
+        elif arguments["condition"] == "isolated":
+            cut_off(world, [machine.name], after_us + for_us)
+        later(world, after_us, self._evict, world, machine.name, replica, arguments)
 
     def _evict(self, world: World, victim: str, replica: int, arguments: Arguments) -> None:
         for operator in machines_named(world, arguments["by"]):
@@ -262,6 +254,14 @@ class Upgrade(Fault):
         machine.protocol_versions = (lowest, highest)
         world.note("upgrade", machine.name, number=highest)
         restart_later(world, machine, int(arguments["down_us"]))
+
+
+def copy_disk(world: World, original: Machine, copy: Machine, *, hidden: bool) -> None:
+    """Give a new machine the store of another; if ``hidden``, it cannot tell that it is a copy."""
+    copy.device.disk.restore(original.device.disk.copy(), with_mark=hidden)
+    if hidden:
+        copy.device.disk.inode = original.device.disk.inode
+    world.harmed(copy, "restored")
 
 
 def replace_disk(world: World, machine: Machine) -> None:
