@@ -7,7 +7,16 @@ from typing import Any, Final
 
 from simulations.client_steps import Step
 from simulations.fact_agents import key_of
-from simulations.workloads.base import Drawing, Workload, drawn, moments, operation, write
+from simulations.workloads.base import (
+    Drawing,
+    Workload,
+    drawn,
+    moments,
+    operation,
+    read,
+    write,
+    write_one,
+)
 
 _RESOLVERS: Final = (
     "latest", "keep_all", "maximum", "minimum", "union", "most_trusted", "most_confident",
@@ -29,7 +38,7 @@ def transactions(random: Random, number: int, _machines: int) -> Drawing:
     chance = random.random()
     if chance < 0.15:
         key = f"account{random.randrange(4)}"
-        return "read", {"space": ["ledger"], "datatype": "counter", "key": key}
+        return read("ledger", "counter", key)
     if chance < 0.6:
         here, there = random.sample(range(4), 2)
         amount = random.randint(1, 100)
@@ -83,24 +92,24 @@ def policies(random: Random, number: int, _machines: int) -> Drawing:
         }
         return "policy", {**policy, "retries": 2}
     if chance < 0.2:
-        return "read", {"space": [space], "datatype": kind, "key": key}
+        return read(space, kind, key)
     trust = {"trust": random.randint(0, 3), "author": f"author {random.randrange(4)}"}
     if chance < 0.3:
-        return write(operation(space, kind, key, "delete"), **trust)
+        return write_one(space, kind, key, "delete", **trust)
     if kind == "register":
         value = random.choice((number, f"v{number}", [number, "x"], {"n": number}))
         metadata = {"c": random.random()}
         row = operation(space, kind, key, "set", value, metadata=metadata)
         return write(row, observe=random.random() < 0.2, **trust)
     if kind == "map":
-        return write(operation(space, kind, key, "set", ["m"], number), **trust)
+        return write_one(space, kind, key, "set", ["m"], number, **trust)
     if kind == "counter":
-        return write(operation(space, kind, key, "increment", 1), **trust)
+        return write_one(space, kind, key, "increment", 1, **trust)
     if kind == "set_remove_wins":
         name = random.choice(("add", "remove"))
-        return write(operation(space, kind, key, name, "e"), **trust)
+        return write_one(space, kind, key, name, "e", **trust)
     name = random.choice(("enable", "disable"))
-    return write(operation(space, kind, key, name), **trust)
+    return write_one(space, kind, key, name, **trust)
 
 
 @drawn("overwrites between agents of different trust")
@@ -121,20 +130,21 @@ def trust(random: Random, number: int, machines: int) -> Drawing:
     who: dict[str, Any] = {"trust": trust, "author": f"author {trust}"}
     key = f"t{random.randrange(4)}"
     if chance < 0.1:
-        return "read", {"space": ["ranked"], "datatype": "register", "key": key}
+        return read("ranked", "register", key)
     if chance < 0.2:
         kind = random.choice(("register", "set", "flag", "map", "document"))
-        return write(operation("ranked", kind, key, "delete"), **who)
+        return write_one("ranked", kind, key, "delete", **who)
     if chance < 0.75:
-        row = operation("ranked", "register", key, "set", f"v{number}")
-        return write(row, observe=random.random() < 0.3, **who)
+        return write_one(
+            "ranked", "register", key, "set", f"v{number}", observe=random.random() < 0.3, **who
+        )
     if chance < 0.85:
         name = random.choice(("add", "remove"))
-        return write(operation("ranked", "set", key, name, "e"), **who)
+        return write_one("ranked", "set", key, name, "e", **who)
     if chance < 0.93:
-        return write(operation("ranked", "map", key, "set", ["m"], number), **who)
+        return write_one("ranked", "map", key, "set", ["m"], number, **who)
     name = random.choice(("enable", "disable"))
-    return write(operation("ranked", "flag", key, name), **who)
+    return write_one("ranked", "flag", key, name, **who)
 
 
 class Sessions(Workload):
@@ -164,8 +174,7 @@ class Sessions(Workload):
             key = f"talk{client // 2}"
             steps_done[client] += 1
             if steps_done[client] % 2:
-                place = {"space": [self.space], "datatype": "multi_value", "key": key}
-                kind, arguments = "read", {**place, "timeout_ms": 8_000, "retries": 1}
+                kind, arguments = read(self.space, "multi_value", key, timeout_ms=8_000, retries=1)
             else:
                 row = operation(self.space, "multi_value", key, "set", f"{client}: {number}")
                 kind, arguments = write(
@@ -198,7 +207,7 @@ def hot_key(random: Random, number: int, _machines: int) -> Drawing:
         # Observes nothing, unless this client has read the key before.
         return write(row, observe=True, remembered=True, session=random.random() < 0.5)
     if chance < 0.65:
-        return "read", {"space": ["hot"], "datatype": kind, "key": "the key"}
+        return read("hot", kind, "the key")
     return write(row)
 
 
@@ -217,8 +226,7 @@ def facts(random: Random, number: int, _machines: int) -> Drawing:
         return _remember(random, name, "append", word=f"w{number}")
     name = f"fact {random.randrange(4)}"
     if chance < 0.42:
-        place = {"space": ["facts"], "datatype": "fact", "key": key_of(name)}
-        return "read", {**place, "retries": 1}
+        return read("facts", "fact", key_of(name), retries=1)
     if chance < 0.5:
         return _remember(random, name, "delete")
     if chance < 0.6:

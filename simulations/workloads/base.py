@@ -123,3 +123,15 @@ def operation(
 def write(*operations: list[Any], **arguments: Any) -> Drawing:
     """Return the kind and arguments of a ``write`` step, with up to three attempts."""
     return "write", {"operations": list(operations), "retries": 2, **arguments}
+
+
+def write_one(
+    space: str, datatype: str, key: str, name: str, *arguments: Any, **terms: Any
+) -> Drawing:
+    """Return a ``write`` step of one operation without options; ``terms`` are those of the step."""
+    return write(operation(space, datatype, key, name, *arguments), **terms)
+
+
+def read(space: str, datatype: str, key: str, **arguments: Any) -> Drawing:
+    """Return the kind and arguments of a ``read`` step. ``space`` is a single label."""
+    return "read", {"space": [space], "datatype": datatype, "key": key, **arguments}

@@ -6,7 +6,7 @@ from base64 import b85encode
 from random import Random
 from typing import Final
 
-from simulations.workloads.base import Drawing, drawn, operation, write
+from simulations.workloads.base import Drawing, drawn, write_one
 
 LARGE_VALUES: Final = {
     "limits.value_bytes": 1 << 20, "limits.batch_bytes": 4 << 20, "limits.frame_bytes": 8 << 20,
@@ -25,7 +25,7 @@ def noise(random: Random, size: int) -> str:
 def bulky(random: Random, number: int, _machines: int) -> Drawing:
     """Write a value under a key of its own, so that every byte has to reach every node."""
     size = random.choice((20, 20, 20, 30_000, 100_000, 100_000, 700_000))
-    return write(operation("bulky", "register", f"k{number}", "set", noise(random, size)))
+    return write_one("bulky", "register", f"k{number}", "set", noise(random, size))
 
 
 bulky.is_mixed = False

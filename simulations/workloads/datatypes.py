@@ -8,7 +8,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from simulations.workloads.base import Drawing, drawn, operation, write
+from simulations.workloads.base import Drawing, drawn, operation, read, write, write_one
 
 _ELEMENTS: Final = ("a", "b", "1", 1, True, 1.5, "", [1, "a"], None)
 _PATHS: Final = (["a"], ["a", "b"], ["a", "c"], ["d", "e", "f"], ["d"])
@@ -41,9 +41,9 @@ def registers(random: Random, number: int, _machines: int) -> Drawing:
     key = f"k{min(random.randrange(12), random.randrange(12))}"
     chance = random.random()
     if chance < 0.2:
-        return "read", {"space": ["registers"], "datatype": kind, "key": key, "retries": 1}
+        return read("registers", kind, key, retries=1)
     if chance < 0.32:
-        return write(operation("registers", kind, key, "delete"), observe=random.random() < 0.5)
+        return write_one("registers", kind, key, "delete", observe=random.random() < 0.5)
     options: dict[str, Any] = {}
     if chance < 0.4:
         options["ttl_ms"] = random.choice((50, 500, 3_000, 20_000))
@@ -79,12 +79,12 @@ def counters(random: Random, _number: int, _machines: int) -> Drawing:
     chance = random.random()
     amount = random.choice((1, 1, 3, 1 << random.randrange(20)))
     if chance < 0.12:
-        return "read", {"space": ["counters"], "datatype": kind, "key": key, "retries": 1}
+        return read("counters", kind, key, retries=1)
     if chance < 0.24 and key.startswith("reset"):
         name = "reset" if kind == "counter" and random.random() < 0.7 else "delete"
-        return write(operation("counters", kind, key, name))
+        return write_one("counters", kind, key, name)
     if chance < 0.4 and kind == "counter":
-        return write(operation("counters", kind, key, "decrement", amount))
+        return write_one("counters", kind, key, "decrement", amount)
     rows = [operation("counters", kind, key, "increment", amount)]
     if random.random() < 0.2:
         # Several increments in one transaction, two of them of one key.
@@ -105,23 +105,23 @@ def budgets(random: Random, number: int, machines: int) -> Drawing:
     chance = random.random()
     amount = random.randint(1, 20)
     if chance < 0.12 or number < 3:
-        return write(operation("budgets", "bounded_counter", key, "mint", 10 * amount))
+        return write_one("budgets", "bounded_counter", key, "mint", 10 * amount)
     if chance < 0.35:
         to = random.randrange(machines)
         place = {"space": ["budgets"], "key": key}
         return "transfer", {**place, "amount": amount, "to": to, "retries": 1}
     if chance < 0.42:
-        return "read", {"space": ["budgets"], "datatype": "bounded_counter", "key": key}
+        return read("budgets", "bounded_counter", key)
     if chance < 0.5:
-        return write(operation("budgets", "bounded_counter", key, "release", amount))
+        return write_one("budgets", "bounded_counter", key, "release", amount)
     if chance < 0.53:
-        return write(operation("budgets", "bounded_counter", key, "burn", amount))
+        return write_one("budgets", "bounded_counter", key, "burn", amount)
     if chance < 0.55:
-        return write(operation("budgets", "bounded_counter", "short", "delete"))
+        return write_one("budgets", "bounded_counter", "short", "delete")
     if chance < 0.6:
         name = random.choice(("mint", "consume"))
-        return write(operation("budgets", "bounded_counter", "short", name, 1))
-    return write(operation("budgets", "bounded_counter", key, "consume", amount))
+        return write_one("budgets", "bounded_counter", "short", name, 1)
+    return write_one("budgets", "bounded_counter", key, "consume", amount)
 
 
 @drawn("sets and flags of both kinds, filled and emptied by all clients")
@@ -137,19 +137,20 @@ def sets(random: Random, _number: int, _machines: int) -> Drawing:
     key = f"s{random.randrange(3)}"
     chance = random.random()
     if chance < 0.15:
-        return "read", {"space": ["sets"], "datatype": kind, "key": key, "retries": 1}
+        return read("sets", kind, key, retries=1)
     if chance < 0.2:
-        return write(operation("sets", kind, key, "delete"))
+        return write_one("sets", kind, key, "delete")
     if kind.startswith("flag"):
         name = random.choice(("enable", "disable"))
-        return write(operation("sets", kind, key, name), observe=random.random() < 0.2)
+        return write_one("sets", kind, key, name, observe=random.random() < 0.2)
     if chance < 0.24:
-        return write(operation("sets", kind, key, "clear"))
+        return write_one("sets", kind, key, "clear")
     if chance < 0.3:
-        return write(operation("sets", kind, key, "update", list(_ELEMENTS[:4])))
+        return write_one("sets", kind, key, "update", list(_ELEMENTS[:4]))
     name = "add" if chance < 0.65 else "remove"
-    row = operation("sets", kind, key, name, random.choice(_ELEMENTS))
-    return write(row, observe=random.random() < 0.15)
+    return write_one(
+        "sets", kind, key, name, random.choice(_ELEMENTS), observe=random.random() < 0.15
+    )
 
 
 @drawn("nested maps with members of every datatype, and deletes of whole branches")
@@ -164,16 +165,17 @@ def maps(random: Random, number: int, _machines: int) -> Drawing:
     path = list(random.choice(_PATHS))
     chance = random.random()
     if chance < 0.15:
-        return "read", {"space": ["maps"], "datatype": "map", "key": key, "retries": 1}
+        return read("maps", "map", key, retries=1)
     if chance < 0.35:
-        row = operation("maps", "map", key, "set", path, f"v{number}")
-        return write(row, observe=random.random() < 0.3)
+        return write_one(
+            "maps", "map", key, "set", path, f"v{number}", observe=random.random() < 0.3
+        )
     if chance < 0.45:
         values = {"x": number, "y": [number], "z": None}
-        return write(operation("maps", "map", key, "update", values, path))
+        return write_one("maps", "map", key, "update", values, path)
     if chance < 0.57:
         target = [path] if random.random() < 0.8 else []
-        return write(operation("maps", "map", key, "delete", *target))
+        return write_one("maps", "map", key, "delete", *target)
     datatype, name, arguments = random.choice(_TYPED)
     row = operation("maps", "map", key, "apply", [*path, datatype], datatype, name)
     row[4] += arguments
@@ -192,21 +194,22 @@ def logs(random: Random, number: int, _machines: int) -> Drawing:
     key = f"l{random.randrange(3)}"
     chance = random.random()
     if chance < 0.15:
-        return "read", {"space": ["logs"], "datatype": "log", "key": key, "retries": 1}
+        return read("logs", "log", key, retries=1)
     if chance < 0.25:
         # No definition says what a log shows after removals of the oldest entries: see the
         # checker ``semantics``. So one log has removals, and the others pops.
         if key == "l0":
-            return write(operation("logs", "log", key, "remove", random.randint(1, 3)))
-        return write(operation("logs", "log", key, "pop"))
+            return write_one("logs", "log", key, "remove", random.randint(1, 3))
+        return write_one("logs", "log", key, "pop")
     if chance < 0.28:
-        return write(operation("logs", "log", key, "delete"))
+        return write_one("logs", "log", key, "delete")
     if chance < 0.4:
         # Pairs of equal values: a pop takes one of them.
         values = [f"e{number}.{part // 2}" for part in range(random.randint(2, 5))]
-        return write(operation("logs", "log", key, "extend", values))
-    row = operation("logs", "log", key, "append", f"e{number}")
-    return write(row, timeout_ms=random.choice((100, 5_000)))
+        return write_one("logs", "log", key, "extend", values)
+    return write_one(
+        "logs", "log", key, "append", f"e{number}", timeout_ms=random.choice((100, 5_000))
+    )
 
 
 @drawn("events that several regions publish to the same streams")
@@ -220,7 +223,7 @@ def streams(random: Random, number: int, _machines: int) -> Drawing:
     """
     stream = f"s{random.randrange(3)}"
     if random.random() < 0.04:
-        return write(operation("streams", "stream", stream, "cut"))
+        return write_one("streams", "stream", stream, "cut")
     if stream != "s0" and random.random() < 0.4:
         place = {"space": ["streams"], "key": stream, "retries": 2}
         return "consume", {**place, "count": random.choice((1, 5, 100))}
@@ -246,9 +249,9 @@ def documents(random: Random, number: int, _machines: int) -> Drawing:
     key = f"d{int(random.random() < 0.2)}"
     chance = random.random()
     if chance < 0.08:
-        return "read", {"space": ["documents"], "datatype": "document", "key": key}
+        return read("documents", "document", key)
     if chance < 0.1:
-        return write(operation("documents", "document", key, "delete"))
+        return write_one("documents", "document", key, "delete")
     place = {"space": ["documents"], "key": key, "retries": 1}
     position = random.randrange(40)
     if chance < 0.3:
@@ -269,9 +272,9 @@ def expiring(random: Random, number: int, _machines: int) -> Drawing:
     key = f"x{random.randrange(5)}"
     chance = random.random()
     if chance < 0.25:
-        return "read", {"space": ["expiring"], "datatype": kind, "key": key}
+        return read("expiring", kind, key)
     if chance < 0.3:
-        return write(operation("expiring", kind, key, "delete"))
+        return write_one("expiring", kind, key, "delete")
     lifetime = {} if chance < 0.4 else {"ttl_ms": random.choice(_LIFETIMES_MS)}
     if kind == "register":
         row = operation("expiring", kind, key, "set", f"v{number}", **lifetime)
@@ -297,16 +300,16 @@ def large(random: Random, number: int, _machines: int) -> Drawing:
     if chance < 0.3:
         size = random.choice(_SIZES)
         key = f"k{random.randrange(6)}"
-        return write(operation("large", "register", key, "set", letter * size))
+        return write_one("large", "register", key, "set", letter * size)
     if chance < 0.5:
         elements = [f"{letter}{item}" for item in range(random.choice((5, 60, 300)))]
-        return write(operation("large", "set", "wide", "update", elements))
+        return write_one("large", "set", "wide", "update", elements)
     if chance < 0.6:
-        return write(operation("large", "set", "wide", "clear"))
+        return write_one("large", "set", "wide", "clear")
     if chance < 0.8:
         space = f"large{random.randrange(12)}"
         key = letter * random.choice((1, 50, 256, 257))
-        return write(operation(space, "register", key, "set", number))
+        return write_one(space, "register", key, "set", number)
     if chance < 0.9:
-        return "read", {"space": ["large"], "datatype": "set", "key": "wide"}
-    return write(operation("large", "log", "lines", "append", letter * 500))
+        return read("large", "set", "wide")
+    return write_one("large", "log", "lines", "append", letter * 500)

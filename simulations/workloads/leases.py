@@ -10,7 +10,7 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
-from simulations.workloads.base import Drawing, drawn, operation, write
+from simulations.workloads.base import Drawing, drawn, operation, read, write, write_one
 
 SPACE: Final = "leases"
 
@@ -26,17 +26,17 @@ def leases(random: Random, number: int, _machines: int) -> Drawing:
     if number == 0 or chance < 0.02:
         return "policy", {"space": [SPACE], "events_days": 1, "retries": 2}
     if chance < 0.1:
-        return write(operation(SPACE, "stream", "kept", "publish", number, "note", "", {}, ""))
+        return write_one(SPACE, "stream", "kept", "publish", number, "note", "", {}, "")
     if chance < 0.16:
         # After a cut of any stream, the nodes apply the policy at once.
         event = operation(SPACE, "stream", "cut", "publish", number, "note", "", {}, "")
         return write(event if chance < 0.12 else operation(SPACE, "stream", "cut", "cut"))
     if chance < 0.28:
-        return "read", {"space": [SPACE], "datatype": kind, "key": key}
+        return read(SPACE, kind, key)
     if chance < 0.31:
-        return write(operation(SPACE, kind, key, "delete"))
+        return write_one(SPACE, kind, key, "delete")
     if chance < 0.62:
-        return write(operation(SPACE, kind, key, "prolong", lifetime["ttl_ms"]))
+        return write_one(SPACE, kind, key, "prolong", lifetime["ttl_ms"])
     name, *given = {
         "register": ("set", f"v{number}"),
         "flag": ("enable",),

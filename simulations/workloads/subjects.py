@@ -6,7 +6,7 @@ from random import Random
 from typing import Any, Final
 
 from simulations.fact_agents import key_of
-from simulations.workloads.base import Drawing, drawn, operation, write
+from simulations.workloads.base import Drawing, drawn, operation, read, write, write_one
 
 _SUBJECTS: Final = ("ann", "ben", "cleo")
 _SPACE: Final = "people"
@@ -37,7 +37,7 @@ def erasure(random: Random, number: int, _machines: int) -> Drawing:
         options["author"] = random.choice(_SUBJECTS)
     if chance < 0.1:
         kind = random.choice(("register", "set", "log", "map", "document"))
-        return "read", {"space": [_SPACE], "datatype": kind, "key": key, "retries": 1}
+        return read(_SPACE, kind, key, retries=1)
     if chance < 0.2:
         verb = random.choice(("add", "update", "update", "delete"))
         name = f"person {random.randrange(3)}"
@@ -48,7 +48,7 @@ def erasure(random: Random, number: int, _machines: int) -> Drawing:
         place: dict[str, Any] = {"space": [_SPACE], "key": key, "position": random.randrange(9)}
         return "edit", {**place, "insert": text, "delete": 0, "retries": 2, **options}
     if chance < 0.35:
-        return write(operation(_SPACE, "stream", key, "publish", text), **options)
+        return write_one(_SPACE, "stream", key, "publish", text, **options)
     rows = [
         operation(_SPACE, "register", key, "set", text),
         operation(_SPACE, "multi_value", key, "set", [text]),
@@ -61,7 +61,7 @@ def erasure(random: Random, number: int, _machines: int) -> Drawing:
     ]
     if chance < 0.4:
         kind = random.choice(("register", "set", "log", "map"))
-        return write(operation(_SPACE, kind, key, "delete"))
+        return write_one(_SPACE, kind, key, "delete")
     count = random.choice((1, 1, 1, 3))
     rows = random.sample(rows, count)
     if about and (marked := [row for row in rows if row[1] != "counter"]):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from random import Random
 from typing import Any, Final
 
-from simulations.workloads.base import Drawing, drawn, operation, write
+from simulations.workloads.base import Drawing, drawn, operation, read, write, write_one
 
 SPACES: Final = 24
 _ACTIVE: Final = 3
@@ -23,12 +23,12 @@ def tenants(random: Random, number: int, _machines: int) -> Drawing:
     space = f"tenant {(random.randrange(SPACES) if random.random() < 0.2 else active) % SPACES}"
     keys, chance = [f"k{at}" for at in random.sample(range(12), 4)], random.random()
     if chance < 0.15:
-        return "read", {"space": [space], "datatype": "register", "key": keys[0], "retries": 1}
+        return read(space, "register", keys[0], retries=1)
     if chance < 0.35:
         return write(*[operation(space, "register", key, "delete") for key in keys[:2]])
     if chance < 0.45:
         verb = random.choice(("add", "add", "remove"))
-        return write(operation(space, "set_remove_wins", "tags", verb, keys[0]))
+        return write_one(space, "set_remove_wins", "tags", verb, keys[0])
     lifetime: dict[str, Any] = {"ttl_ms": random.randrange(500, 4_000)} if chance < 0.5 else {}
     return write(*[operation(space, "register", key, "set", number, **lifetime) for key in keys])
 
