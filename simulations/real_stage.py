@@ -20,7 +20,6 @@ import shutil
 import signal
 import tempfile
 import time
-from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping
 from pathlib import Path
 from random import Random
@@ -48,9 +47,7 @@ from simulations.stage import (
     Scenario,
     Stage,
     Whom,
-    mixed,
 )
-from simulations.workloads import WORKLOADS
 from simulations.world import SECOND
 
 _CONVERGE_S: Final = 60.0
@@ -75,7 +72,6 @@ class RealStage(Stage):
         self._agents: Agents | None = None
         self._tasks: set[asyncio.Task[None]] = set()
         self._began_s = time.monotonic()
-        self._drawn: Counter[str] = Counter()
         self._ids: dict[str, int] = {}
         self._evicted: set[int] = set()
 
@@ -149,29 +145,8 @@ class RealStage(Stage):
 
     # ------------------------------------------------------------------ agents
 
-    def load(
-        self,
-        workload: str = "mixed",
-        *,
-        rate_per_s: float = 10.0,
-        for_s: float = 10.0,
-        clients: int | None = None,
-        on: Whom | None = None,
-    ) -> None:
-        """See ``Stage``."""
-        machines = self.named(on) if on is not None else self.machines
-        names = mixed(workload)
-        for name in names:
-            continued = WORKLOADS[name].after(self._drawn[name])
-            steps = continued.steps(
-                self.random,
-                clients or 2 * len(machines),
-                len(machines),
-                int(for_s * SECOND),
-                rate_per_s / len(names),
-            )
-            self._spawn(self._work(machines, steps))
-            self._drawn[name] += len(steps)
+    def _schedule(self, steps: list[Step], machines: list[str], clients: int) -> None:
+        self._spawn(self._work(machines, steps))
 
     async def _work(self, machines: list[str], steps: list[Step]) -> None:
         agents, loop = self._agents, asyncio.get_running_loop()

@@ -9,9 +9,9 @@ A scenario and a seed always give the same trace hash. Time passes only in metho
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from random import Random
 from typing import Any, Final
 
 from crdtmem.crdt.datatypes import DATATYPES
@@ -26,6 +26,7 @@ from simulations.errors import BadPlan
 from simulations.faults import FAULTS, clean_links
 from simulations.faults.disk import mend_disk
 from simulations.faults.network import spoil
+from simulations.faults.system import copy_disk
 from simulations.ground_truth import Call
 from simulations.kernel import Kernel
 from simulations.mesh import name_of
@@ -42,10 +43,8 @@ from simulations.stage import (
     Scenario,
     Stage,
     Whom,
-    mixed,
 )
 from simulations.svg_timeline import Divergence
-from simulations.workloads import WORKLOADS
 from simulations.world import SECOND, World
 
 HUBS: Final = "hubs"
@@ -70,7 +69,6 @@ class SimulatedStage(Stage):
         self._config: dict[str, int] = {}
         self._mesh = ""
         self._clients = 0
-        self._drawn: Counter[str] = Counter()
         self._writes = 0
 
     @property
@@ -169,39 +167,17 @@ class SimulatedStage(Stage):
 
     # ------------------------------------------------------------------ agents
 
-    def load(
-        self,
-        workload: str = "mixed",
-        *,
-        rate_per_s: float = 10.0,
-        for_s: float = 10.0,
-        clients: int | None = None,
-        on: Whom | None = None,
-    ) -> None:
-        """See ``Stage``."""
-        names = mixed(workload)
-        machines = self.named(on) if on is not None else self.machines
-        count = clients or 2 * len(machines)
-        played, kernel = self.played, self.world.kernel
-        assert played is not None
-        index = {name: number for number, name in enumerate(self.machines)}
-        for name in names:
-            # Each workload has its own clients, so that its sessions stay coherent.
-            continued = WORKLOADS[name].after(self._drawn[name])
-            steps = continued.steps(
-                kernel.random(f"load/{self._clients}/{name}"),
-                count,
-                len(machines),
-                int(for_s * SECOND),
-                rate_per_s / len(names),
-            )
-            for step in steps:
-                machine = index[machines[step.machine % len(machines)]]
-                client = self._clients + step.client
-                moved = replace(step, client=client, machine=machine)
-                kernel.after(step.at_us, played.clients.perform, moved)
-            self._clients += count
-            self._drawn[name] += len(steps)
+    def _random_for(self, workload: str) -> Random:
+        return self.world.kernel.random(f"load/{self._clients}/{workload}")
+
+    def _schedule(self, steps: list[Step], machines: list[str], clients: int) -> None:
+        numbers = [*map(self.machines.index, machines)]
+        for step in steps:
+            machine = numbers[step.machine % len(machines)]
+            moved = replace(step, client=self._clients + step.client, machine=machine)
+            self.world.kernel.after(step.at_us, self._played().clients.perform, moved)
+        # Each workload has its own clients, so that its sessions stay coherent.
+        self._clients += clients
 
     def do(self, machine: str, datatype: str, key: str, operation: str, *arguments: Any) -> Receipt:
         """See ``Stage``."""
@@ -211,8 +187,8 @@ class SimulatedStage(Stage):
     def ask(self, machine: str, kind: str, **arguments: Any) -> Receipt:
         """See ``Stage``."""
         (name,) = self.named(machine)
-        played, self._writes = self.played, self._writes + 1
-        assert played is not None
+        played = self._played()
+        self._writes += 1
         # Each write has its own client, so that none waits for the answer to another.
         step = Step(
             at_us=0,
@@ -366,18 +342,13 @@ class SimulatedStage(Stage):
         original = self._machine(machine)
         copy = self.world.add(name, original.region)
         copy.configure_peers(self.machines)
-        content = original.device.disk.copy()
-        copy.device.disk.restore(content, with_mark=hidden)
-        if hidden:
-            copy.device.disk.inode = original.device.disk.inode
-        self.world.harmed(copy, "restored")
+        copy_disk(self.world, original, copy, hidden=hidden)
         copy.start()
 
     def evict(self, victim: str, *, by: str, forced: bool = False) -> None:
         """See ``Stage``."""
-        assert self.played is not None
         # The history also knows the last id of a node that is down.
-        replica = self.played.history.views[self._machine(victim).name].replica
+        replica = self._played().history.views[self._machine(victim).name].replica
         refused = evict(self._running(by), replica, forced=forced)
         if refused is not None:
             raise BadPlan(f"{by} refuses to evict {victim}: {refused}")

@@ -38,15 +38,17 @@ from __future__ import annotations
 
 import inspect
 from abc import ABC, abstractmethod
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, ClassVar, Final, NoReturn
 
+from crdtmem.crdt.units import SECOND_US
 from crdtmem.crdt.version_vector import Context
 from crdtmem.replica.read_results import Reading
 from crdtmem.testing.world.catch_up import CatchUp
+from simulations.client_steps import Step
 from simulations.errors import BadPlan, LivenessViolation, SafetyViolation
 from simulations.workloads import WORKLOADS
 from simulations.workloads.bulky import LARGE_VALUES, noise
@@ -104,6 +106,7 @@ class Stage(ABC):
         self.random = random
         self.story: list[tuple[float, str]] = []
         self._tell = tell
+        self._drawn: Counter[str] = Counter()
 
     # ------------------------------------------------------------------ building
 
@@ -140,6 +143,12 @@ class Stage(ABC):
         ``star`` the first machine. In ``hubs`` the first machines of all regions are peers, and
         each other machine has that of its region.
         """
+
+    def start_regions(self, *names: str, machines: int = 1, by: str = PEERS) -> list[str]:
+        """Call ``regions`` and ``start``; return the names of the machines."""
+        added = self.regions(*names, machines=machines, by=by)
+        self.start()
+        return added
 
     @abstractmethod
     def add(self, name: str, region: str) -> None:
@@ -191,7 +200,6 @@ class Stage(ABC):
 
     # ------------------------------------------------------------------ agents
 
-    @abstractmethod
     def load(
         self,
         workload: str = "mixed",
@@ -206,6 +214,28 @@ class Stage(ABC):
         ``mixed`` is all of them but recordings. ``rate_per_s`` is the total rate. By default there
         are two clients per machine, on all machines.
         """
+        names = mixed(workload)
+        machines = self.named(on) if on is not None else self.machines
+        clients = clients or 2 * len(machines)
+        for name in names:
+            continued = WORKLOADS[name].after(self._drawn[name])
+            steps = continued.steps(
+                self._random_for(name),
+                clients,
+                len(machines),
+                int(for_s * SECOND_US),
+                rate_per_s / len(names),
+            )
+            self._drawn[name] += len(steps)
+            self._schedule(steps, machines, clients)
+
+    def _random_for(self, workload: str) -> Random:
+        """Return the random stream from which the next steps of a workload are drawn."""
+        return self.random
+
+    @abstractmethod
+    def _schedule(self, steps: list[Step], machines: list[str], clients: int) -> None:
+        """Let so many new clients perform steps on these machines, from now on."""
 
     @abstractmethod
     def do(self, machine: str, datatype: str, key: str, operation: str, *arguments: Any) -> Receipt:
@@ -488,6 +518,14 @@ class Stage(ABC):
         if not condition:
             raise SafetyViolation("expectation", f"this does not hold: {sentence}")
         self.say(f"this holds: {sentence}")
+
+    def expect_write(
+        self, machine: str, key: str, value: Any, sentence: str, *, after_s: float
+    ) -> None:
+        """Write a register, let time pass, and ``expect`` that the write is acknowledged."""
+        receipt = self.write(machine, key, value)
+        self.run(after_s)
+        self.expect(receipt.ok, sentence)
 
     def expect_value(
         self, whom: Whom, key: str, value: Any, sentence: str, *, datatype: str = "register"

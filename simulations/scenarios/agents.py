@@ -12,8 +12,7 @@ def hot_key(stage: Stage) -> None:
     value everywhere, with the concurrent ones as siblings; and at the limit on siblings, a blind
     write is refused instead of a value being dropped.
     """
-    regions = stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    regions = stage.start_regions("eu-west", "us-east", "ap-southeast")
     counted: list[Receipt] = []
     logged: list[Receipt] = []
     for turn in range(40):
@@ -53,8 +52,7 @@ def task_queue(stage: Stage) -> None:
     is cut off. What must hold: no task is lost, and none is taken twice, since all are taken at one
     node.
     """
-    regions = stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    regions = stage.start_regions("eu-west", "us-east", "ap-southeast")
     added: list[str] = []
     calls: list[Receipt] = []
     pops: list[Receipt] = []
@@ -87,8 +85,7 @@ def budget_under_partition(stage: Stage) -> None:
     the rest, at once and without a network; the total never exceeds 90, before or after the links
     heal; and released rights can be spent again.
     """
-    regions = stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    regions = stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.do("eu-west", "bounded_counter", "budget", "mint", 90)
     stage.run(1)
     for machine in regions[1:]:
@@ -133,8 +130,7 @@ def agents_move(stage: Stage) -> None:
     What must hold: no agent ever reads less than it has read or written before, wherever it goes; a
     write that was retried in another region, because the first one did not answer, counts once.
     """
-    regions = stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    regions = stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.load("mixed", rate_per_s=12, for_s=60, clients=12)
     for turn in range(6):
         failed_region = regions[turn % 3]

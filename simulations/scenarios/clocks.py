@@ -28,8 +28,7 @@ def clock_ahead_and_corrected(stage: Stage) -> None:
     What must hold: no value and no event of the last week is deleted. A value that is written under
     the wrong clock or after its correction lives as long as was asked, and no longer.
     """
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     _keep_events_for_a_week(stage)
     for region in _REGIONS:
         _write_for(stage, region, f"cart of {region}", 7 * _DAY_S)
@@ -63,8 +62,7 @@ def clock_behind_after_restart(stage: Stage) -> None:
     What must hold: its values and events are dated by the time of the others, so they are not
     deleted as if they were a month old.
     """
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     _keep_events_for_a_week(stage)
     stage.run(5)
     stage.stop("ap-southeast")
@@ -90,8 +88,7 @@ def clock_ahead_without_a_witness(stage: Stage) -> None:
 
     What must hold: the region deletes nothing for the jump, although no peer contradicts it.
     """
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     stage.load("leases", rate_per_s=2, for_s=60)
     stage.run(20)
     stage.cut("eu-west")
@@ -113,8 +110,7 @@ def prolonged_in_a_partition(stage: Stage) -> None:
     What must hold: the prolonged value survives the partition and a restart of its writer. The
     other is removed when the regions meet, and one that no other region can hold before that.
     """
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     _write_for(stage, "eu-west", "cart", 60)
     _write_for(stage, "eu-west", "forgotten", 60)
     stage.run(5)

@@ -17,8 +17,7 @@ def clock_storm(stage: Stage) -> None:
     nodes converge; a write that was made after another was seen supersedes it, whatever the clocks
     show; and an alarm names each clock that is far from the others.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast", "us-west")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast", "us-west")
     stage.load("mixed", rate_per_s=8, for_s=40)
     stage.run(5)
     stage.say("the storm begins")
@@ -52,8 +51,7 @@ def disk_misery(stage: Stage) -> None:
     a node determines the result before it continues. Damage is detected, reported, and repaired
     from other replicas.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast", "us-west")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast", "us-west")
     stage.write("us-east", "before", "the disk was full")
     stage.load("mixed", rate_per_s=8, for_s=50)
     stage.run(5)
@@ -74,9 +72,9 @@ def disk_misery(stage: Stage) -> None:
     stage.say("all disks work again")
     stage.mend_disks()
     stage.run(10)
-    again = stage.write("us-east", "after", "there is space again")
-    stage.run(5)
-    stage.expect(again.ok, "us-east writes again by itself")
+    stage.expect_write(
+        "us-east", "after", "there is space again", "us-east writes again by itself", after_s=5
+    )
     stage.agree(within_s=90)
     stage.expect(stage.alarms("store") > 0, "alarms have named the disks")
 
@@ -93,8 +91,7 @@ def small_region(stage: Stage) -> None:
     itself.
     """
     small = "ap-southeast"
-    stage.regions("eu-west", "us-east", small)
-    stage.start()
+    stage.start_regions("eu-west", "us-east", small)
     stage.fault("little_memory", machine=small, bytes=4_000, for_us=1_000_000_000)
     for number in range(_NOTES):
         stage.write("eu-west" if number % 2 else "us-east", f"note {number}", number)
@@ -136,8 +133,7 @@ def small_newcomer(stage: Stage) -> None:
     """
     stage.settings(unpacked_bytes=1 << 30, checkpoint_bytes=8_000, sync_log_bytes=0)
     stage.settings(sync__chunk_entries=5, sync__turn_bytes=500)
-    stage.regions("eu-west", "us-east")
-    stage.start()
+    stage.start_regions("eu-west", "us-east")
     stage.load("tenants", rate_per_s=30, for_s=8)
     stage.run(7)
     stage.say("a node with little memory joins")
@@ -154,7 +150,7 @@ def small_newcomer(stage: Stage) -> None:
     stage.run(6)
     stage.expect(stage.reached("a node ended by its shelf") > 0, "a failed read has ended it")
     stage.agree(within_s=30)
-    written = stage.write("small", "note", "from the small node")
-    stage.run(2)
-    stage.expect(written.ok, "the newcomer accepts writes")
+    stage.expect_write(
+        "small", "note", "from the small node", "the newcomer accepts writes", after_s=2
+    )
     stage.expect(not stage.reached("a node short of memory"), "it has never paused replication")

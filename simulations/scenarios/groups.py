@@ -26,8 +26,7 @@ def shared_group(stage: Stage) -> None:
     hold: no event is skipped, the events of a key are handled in their order, and all buckets go on
     on both sides of the partition and without the dead region.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.clock("ap-southeast", jump_s=20)
     for region in stage.machines:
         stage.load("groups", rate_per_s=8, for_s=_LOAD_S, clients=1, on=region)

@@ -15,8 +15,7 @@ def evicted_returns(stage: Stage) -> None:
     When it returns, it detects its eviction, takes a new id, quarantines its deltas beyond the cut
     for rescue, and brings back nothing that was removed.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast", "us-west")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast", "us-west")
     stage.write("us-west", "shared", "known to all")
     stage.load("mixed", rate_per_s=8, for_s=30)
     stage.run(10)
@@ -24,9 +23,13 @@ def evicted_returns(stage: Stage) -> None:
     stage.say("us-west is cut off, and keeps writing")
     stage.cut("us-west")
     stage.run(2)
-    isolated_write = stage.write("us-west", "in the dark", "nobody hears this")
-    stage.run(8)
-    stage.expect(isolated_write.ok, "us-west acknowledges writes while it is cut off")
+    stage.expect_write(
+        "us-west",
+        "in the dark",
+        "nobody hears this",
+        "us-west acknowledges writes while it is cut off",
+        after_s=8,
+    )
 
     stage.say("eu-west evicts us-west")
     stage.evict("us-west", by="eu-west")
@@ -46,9 +49,9 @@ def evicted_returns(stage: Stage) -> None:
     stage.expect_value(
         stage.machines, "in the dark", None, "what lies beyond the cut is not replayed"
     )
-    again = stage.write("us-west", "again", "a new id, the same region")
-    stage.run(5)
-    stage.expect(again.ok, "us-west writes again")
+    stage.expect_write(
+        "us-west", "again", "a new id, the same region", "us-west writes again", after_s=5
+    )
 
 
 @scenario(
@@ -64,8 +67,7 @@ def both_sides_forced(stage: Stage) -> None:
     soon as an operator has decided for one side, the nodes of the other rejoin it under new ids. No
     acknowledged write is lost: it is there, or quarantined for rescue.
     """
-    stage.regions(*_STAY, *_REJOIN)
-    stage.start()
+    stage.start_regions(*_STAY, *_REJOIN)
     stage.write("us-west", "shared", "known to all")
     stage.run(5)
     stage.say("the cluster is partitioned, and each side evicts the other by force")
@@ -91,9 +93,7 @@ def both_sides_forced(stage: Stage) -> None:
     )
     for name in stage.machines:
         stage.expect(stage.replica_id(name) == former[name], f"{name} keeps its replica id")
-        again = stage.write(name, f"still in {name}", name)
-        stage.run(2)
-        stage.expect(again.ok, f"{name} still writes")
+        stage.expect_write(name, f"still in {name}", name, f"{name} still writes", after_s=2)
 
     stage.say("an operator decides: the west and the far east rejoin")
     stage.rejoin(_REJOIN)
@@ -108,9 +108,9 @@ def both_sides_forced(stage: Stage) -> None:
         stage.expect_value(
             stage.machines, f"alone in {name}", name, f"what {name} wrote alone is kept"
         )
-    written_again = stage.write(_REJOIN[0], "anew", "under a new id")
-    stage.run(5)
-    stage.expect(written_again.ok, f"{_REJOIN[0]} writes again")
+    stage.expect_write(
+        _REJOIN[0], "anew", "under a new id", f"{_REJOIN[0]} writes again", after_s=5
+    )
 
 
 @scenario(
@@ -124,8 +124,7 @@ def restored_backup(stage: Stage) -> None:
     must hold: no dot is used twice; the node gets back everything that it had shared; nothing that
     was deleted meanwhile returns; and the node continues under a new id by itself.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start(topology="mesh")
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.write("us-east", "plan", "the first plan")
     stage.load("mixed", rate_per_s=8, for_s=15)
     stage.run(8)
@@ -160,8 +159,7 @@ def cloned_node(stage: Stage) -> None:
     both, take a new id before two writes get the same dot; or the fork is detected at the first
     contact and reported by an alarm, and every acknowledged write survives where it was made.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.load("mixed", rate_per_s=8, for_s=20)
     stage.run(10)
     stage.say("us-east is copied as a folder, and the copy started beside it")
@@ -172,9 +170,13 @@ def cloned_node(stage: Stage) -> None:
         "replica id of its own for the copy",
     )
     stage.converge(within_s=60)
-    written = stage.write("us-east-copy", "hello", "from the copy")
-    stage.run(5)
-    stage.expect(written.ok, "the copy writes under its own replica id")
+    stage.expect_write(
+        "us-east-copy",
+        "hello",
+        "from the copy",
+        "the copy writes under its own replica id",
+        after_s=5,
+    )
 
     stage.say("eu-west is copied as a whole disk: nothing on it distinguishes the two")
     stage.clone("eu-west", "eu-west-twin", hidden=True)
@@ -199,22 +201,19 @@ def rolling_upgrade(stage: Stage) -> None:
     newest version that both support; no machine is excluded; work continues during the upgrade,
     however long it is half done; and a machine that returns to the old program still takes part.
     """
-    machines = stage.regions("eu-west", "us-east", "ap-southeast", machines=2)
-    stage.start()
+    machines = stage.start_regions("eu-west", "us-east", "ap-southeast", machines=2)
     stage.load("mixed", rate_per_s=10, for_s=60)
     for number, machine in enumerate(machines):
         stage.run(5)
         stage.say(f"{machine} gets the new program")
         stage.upgrade(machine)
         stage.run(3)
-        receipt = stage.write(machine, "upgraded", number)
-        stage.run(2)
-        stage.expect(receipt.ok, f"{machine} writes with the new program")
+        stage.expect_write(
+            machine, "upgraded", number, f"{machine} writes with the new program", after_s=2
+        )
         stage.expect_value(machines, "upgraded", number, f"the write of {machine} has arrived")
     stage.say("eu-west-1 is set back to the old program")
     stage.upgrade("eu-west-1", 1)
     stage.run(3)
-    back = stage.write("eu-west-1", "set back", True)
-    stage.run(2)
-    stage.expect(back.ok, "eu-west-1 still writes")
+    stage.expect_write("eu-west-1", "set back", True, "eu-west-1 still writes", after_s=2)
     stage.agree(within_s=60)

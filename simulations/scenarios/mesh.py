@@ -18,8 +18,7 @@ def mass_restart(stage: Stage) -> None:
     within a minute, every node lists all others with their new generations; and everything that was
     acknowledged before is there.
     """
-    machines = stage.regions("eu-west", "us-east", machines=3, by="mesh")
-    stage.start()
+    machines = stage.start_regions("eu-west", "us-east", machines=3, by="mesh")
     stage.gather()
     notes = {machine: stage.write(machine, f"of {machine}", machine) for machine in machines}
     stage.run(5)
@@ -49,8 +48,7 @@ def blocked_datagrams(stage: Stage) -> None:
     when nothing passes any more, the node behind the firewall is detected as missing; once the
     firewall is open again, every node lists all others.
     """
-    stage.regions("eu-west", machines=4, by="mesh")
-    stage.start()
+    stage.start_regions("eu-west", machines=4, by="mesh")
     stage.gather()
     behind, *others = stage.machines
     stage.say(f"datagrams from and to {behind} are blocked")
@@ -86,8 +84,7 @@ def rotating_keys(stage: Stage) -> None:
     removed key still opens streams, through which it fetches the new ring; at the end all machines
     have one ring, list each other, and hold the same data.
     """
-    stage.regions("eu-west", "us-east", machines=3, by="swift sealed")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", machines=3, by="swift sealed")
     stage.gather()
     for absent, down in (("eu-west-3", True), ("us-east-2", False)):
         stage.say(f"{absent} is away, and the keys are rotated")
@@ -123,8 +120,7 @@ def gateway_lost(stage: Stage) -> None:
     as dead; writes of a remaining machine reach every node in the other region; when the two
     return, the gateways are settled again and no member is listed twice.
     """
-    stage.regions("eu-west", "us-east", machines=4, by="mesh")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", machines=4, by="mesh")
     stage.gather()
     ids = sorted((stage.replica_id(machine), machine) for machine in stage.named("us-east"))
     gateways, others = [machine for _, machine in ids[:2]], [machine for _, machine in ids[2:]]
@@ -164,15 +160,18 @@ def mesh_month_offline(stage: Stage) -> None:
     """
     # Idle streams are checked once an hour, so that the month passes quickly.
     stage.settings(sync__ping_us=HOUR_US, sync__digest_us=HOUR_US, sync__silence_us=3 * HOUR_US)
-    stage.regions("eu-west", "ap-southeast", by="mesh")
-    stage.start()
+    stage.start_regions("eu-west", "ap-southeast", by="mesh")
     stage.gather()
     stage.run(40)
     stage.say("ap-southeast is cut off, notes something, and is switched off")
     stage.cut("ap-southeast")
-    note = stage.write("ap-southeast", "note", "written in the dark")
-    stage.run(1)
-    stage.expect(note.ok, "ap-southeast has acknowledged its note")
+    stage.expect_write(
+        "ap-southeast",
+        "note",
+        "written in the dark",
+        "ap-southeast has acknowledged its note",
+        after_s=1,
+    )
     stage.crash("ap-southeast")
     stage.heal()
     stage.run(1.1 * _DAY_S)

@@ -14,8 +14,7 @@ def flapping_link(stage: Stage) -> None:
     the link works brings both sides closer together; and the third region, whose links are fine, is
     not slowed down.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.load("mixed", rate_per_s=8, for_s=60)
     stage.run(5)
     stage.say("the link between eu-west and us-east begins to flap")
@@ -37,8 +36,7 @@ def one_way_wan(stage: Stage) -> None:
     region's writes are kept there and arrive when the route works again; the others are not delayed
     by missing acknowledgements; and no unseen write is deleted.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.do("eu-west", "set", "topics", "add", "weather")
     stage.load("mixed", rate_per_s=8, for_s=50)
     stage.run(8)
@@ -70,14 +68,13 @@ def slow_peer(stage: Stage) -> None:
     must hold: no other region is slowed down; the data that waits for the region stays within its
     limit; and the region catches up soon after the link has recovered.
     """
-    stage.regions("eu-west", "us-east", "af-nairobi")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "af-nairobi")
     stage.links("af-nairobi", loss=0.1, latency_ms=500, kib_per_s=64)
     stage.load("mixed", rate_per_s=20, for_s=40)
     stage.run(20)
-    news = stage.write("eu-west", "news", "hot off the press")
-    stage.run(1)
-    stage.expect(news.ok, "eu-west is not slowed down")
+    stage.expect_write(
+        "eu-west", "news", "hot off the press", "eu-west is not slowed down", after_s=1
+    )
     received = stage.read("us-east", "news")
     stage.expect(received == "hot off the press", "us-east receives the news within a second")
     stage.run(20)
@@ -95,8 +92,7 @@ def bridge_node(stage: Stage) -> None:
     take effect. When the bridge fails, both halves keep working, and they converge after its
     return.
     """
-    stage.regions("eu-west", *_WEST, *_EAST)
-    stage.start()
+    stage.start_regions("eu-west", *_WEST, *_EAST)
     stage.say("west and east reach each other through eu-west only")
     stage.cut(_WEST, _EAST)
     stage.load("mixed", rate_per_s=10, for_s=40)
@@ -141,8 +137,7 @@ def late_snapshot(stage: Stage) -> None:
     writes continue everywhere all the time.
     """
     stage.settings(sync_log_bytes=10_000, checkpoint_bytes=5_000)
-    stage.regions("eu-west", "us-east", "ap-southeast")
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast")
     stage.load("mixed", rate_per_s=12, for_s=60)
     stage.run(10)
     stage.say("ap-southeast is switched off, and the others cut their logs")

@@ -16,20 +16,23 @@ def region_loss(stage: Stage) -> None:
     the regions; everything that the lost region had acknowledged is there when it returns; and all
     six machines converge soon afterwards.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast", machines=2)
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast", machines=2)
     stage.load("mixed", rate_per_s=10, for_s=50)
     stage.run(10)
-    last_words = stage.write("us-east-1", "last words", "we saw it coming")
-    stage.run(2)
-    stage.expect(last_words.ok, "us-east has acknowledged its last words")
+    stage.expect_write(
+        "us-east-1",
+        "last words",
+        "we saw it coming",
+        "us-east has acknowledged its last words",
+        after_s=2,
+    )
 
     stage.say("us-east loses power")
     stage.crash("us-east", silent=True)
     stage.run(3)
-    headline = stage.write("eu-west-1", "headline", "us-east is dark")
-    stage.run(25)
-    stage.expect(headline.ok, "eu-west keeps writing")
+    stage.expect_write(
+        "eu-west-1", "headline", "us-east is dark", "eu-west keeps writing", after_s=25
+    )
     stage.expect_value("ap-southeast-2", "headline", "us-east is dark", "the headline has arrived")
 
     stage.say("the power is back")
@@ -49,8 +52,9 @@ def thundering_rejoin(stage: Stage) -> None:
     fenced, evicted or forgotten; crossing connections end with one stream per pair; and everything
     that was acknowledged before is there, although no node kept running.
     """
-    machines = stage.regions("eu-west", "us-east", "ap-southeast", machines=1 if stage.real else 4)
-    stage.start()
+    machines = stage.start_regions(
+        "eu-west", "us-east", "ap-southeast", machines=1 if stage.real else 4
+    )
     stage.load("mixed", rate_per_s=10, for_s=10)
     stage.run(8)
     notes = {machine: stage.write(machine, f"of {machine}", machine) for machine in machines}
@@ -102,9 +106,13 @@ def month_offline(stage: Stage) -> None:
     stage.say("ap-southeast is cut off, makes two more writes, and is switched off for a month")
     stage.cut("ap-southeast")
     stage.do("ap-southeast", "set", "crew", "remove", "Bob")
-    note = stage.write("ap-southeast", "note", "written in the dark")
-    stage.run(1)
-    stage.expect(note.ok, "ap-southeast has acknowledged its note")
+    stage.expect_write(
+        "ap-southeast",
+        "note",
+        "written in the dark",
+        "ap-southeast has acknowledged its note",
+        after_s=1,
+    )
     stage.stop("ap-southeast")
     stage.heal()
 
@@ -129,8 +137,7 @@ def half_the_cluster_dies(stage: Stage) -> None:
     working without intervention; the dead are evicted by an operator's decision, not by a timer;
     and the new machines join and receive everything.
     """
-    stage.regions("eu-west", "us-east", "ap-southeast", *_LOST)
-    stage.start()
+    stage.start_regions("eu-west", "us-east", "ap-southeast", *_LOST)
     stage.write("sa-east", "will", "keep this")
     stage.load("mixed", rate_per_s=10, for_s=15)
     stage.run(20)

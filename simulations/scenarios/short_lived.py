@@ -46,8 +46,7 @@ def members_keep_dying(stage: Stage) -> None:
     of those is dead. What must hold: evictions become final all the same, while the deaths go on.
     """
     stage.settings(evict_after_us=_SILENCE_S * 1_000_000, most_away=2)
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     killed = []
     for _ in range(16):
         (pod,) = _join(stage, 1)
@@ -68,8 +67,7 @@ def sidecar_is_away(stage: Stage) -> None:
     on; erasures and retirements wait for neither absent member; no client loses its session.
     """
     stage.settings(evict_after_us=_SILENCE_S * 1_000_000, remove_after_us=240_000_000)
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     pod, dead = _join(stage, 2)
     replica, gone = stage.replica_id(pod), stage.replica_id(dead)
     stage.do(_REGIONS[0], "bounded_counter", "budget", "mint", 2 * _RIGHTS)
@@ -99,8 +97,7 @@ def sidecar_is_away(stage: Stage) -> None:
 def come_and_go(stage: Stage, members: int, *, by: str = "peers", rate_per_s: float = 4) -> None:
     """Play ``members_come_and_go`` with any number of members; the rate is that of a workload."""
     stage.settings(evict_after_us=_SILENCE_S * 1_000_000, remove_after_us=_ABSENCE_S * 1_000_000)
-    stage.regions(*_REGIONS, by=by)
-    stage.start()
+    stage.start_regions(*_REGIONS, by=by)
     lasting = {stage.replica_id(region) for region in _REGIONS}
     stage.do(_REGIONS[0], "bounded_counter", "budget", "mint", _RIGHTS * members)
     spent: list[Receipt] = []

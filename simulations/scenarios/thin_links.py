@@ -24,8 +24,7 @@ def large_value_on_thin_line(stage: Stage) -> None:
     connection breaks, the value goes on where it was.
     """
     stage.allow_large_values()
-    stage.regions("eu-west", "ap-south")
-    stage.start()
+    stage.start_regions("eu-west", "ap-south")
     _thin(stage, "ap-south", 16)
     stage.write_noise("eu-west", "scan", 1_000_000)
     stage.write("eu-west", "city", "Rome")
@@ -44,8 +43,7 @@ def backlog_on_thin_line(stage: Stage) -> None:
     own writes are acknowledged within two seconds meanwhile, also over the full connection.
     """
     stage.allow_large_values()
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     _thin(stage, "ap-south", 125)
     _write_pages(stage, "eu-west", 30)
     stage.run(5)
@@ -61,8 +59,7 @@ def return_and_join_on_thin_lines(stage: Stage) -> None:
     What must hold: each gets the data once.
     """
     stage.allow_large_values()
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     stage.stop("ap-south")
     _write_pages(stage, "eu-west", 30)
     stage.run(5)
@@ -82,8 +79,7 @@ def snapshot_over_breaking_line(stage: Stage) -> None:
     it.
     """
     stage.allow_large_values(checkpoint_bytes=1 << 16, sync_log_bytes=0, fetches_history=False)
-    stage.regions("eu-west", "us-east")
-    stage.start()
+    stage.start_regions("eu-west", "us-east")
     _write_pages(stage, "eu-west", 30)
     stage.run(10)
     stage.add("laptop", "ap-south")
@@ -102,8 +98,7 @@ def laptops_behind_routers(stage: Stage) -> None:
     What must hold: a reachable machine forwards the large values of each to the other, once.
     """
     stage.allow_large_values()
-    stage.regions(*_REGIONS)
-    stage.start()
+    stage.start_regions(*_REGIONS)
     hidden = [[one, laptop] for one in _REGIONS for laptop in _REGIONS[1:] if one != laptop]
     stage.fault("routers", pairs=hidden, for_us=3_600_000_000)
     stage.fault("reset", pairs=stage.links_of("ap-south"))
