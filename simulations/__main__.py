@@ -101,7 +101,7 @@ def list_all(as_json: bool) -> None:
 @click.argument("scenario", required=False)
 @click.option("--seed", type=int, help="The seed. Default: the scenario's own, else 1.")
 @click.option("--real", is_flag=True, help="Run the scenario with real processes.")
-@click.option("--save", type=click.Path(path_type=Path, dir_okay=False), help="Write the trace.")
+@click.option("--save", type=_FILE, help="Write the trace.")
 @click.option("--picture", type=_FILE, help="Write a scenario's timeline as HTML.")
 @click.option("--elle", type=_FILE, help="Write a scenario's history for Elle: .edn or .json.")
 @_JSON
@@ -295,7 +295,7 @@ def _read(trace: Path) -> Plan:
         raise BadPlan(f"{trace} cannot be read: {error}") from error
 
 
-_TRACE: Final = click.argument("trace", type=click.Path(path_type=Path, dir_okay=False))
+_TRACE: Final = click.argument("trace", type=_FILE)
 
 
 @main.command("replay")
@@ -328,9 +328,7 @@ _LAST_EVENTS: Final = 60
 
 @main.command("shrink")
 @_TRACE
-@click.option(
-    "--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="The file to write."
-)
+@click.option("--output", "-o", type=_FILE, help="The file to write.")
 @click.option("--minutes", type=float, default=5.0, show_default=True, help="Time limit.")
 @_JSON
 def shrink(trace: Path, output: Path | None, minutes: float, as_json: bool) -> None:
@@ -370,9 +368,7 @@ def shrink(trace: Path, output: Path | None, minutes: float, as_json: bool) -> N
 
 
 @main.command("report")
-@click.option(
-    "--output", "-o", type=click.Path(path_type=Path, dir_okay=False), help="The file to write."
-)
+@click.option("--output", "-o", type=_FILE, help="The file to write.")
 @_JSON
 def report(output: Path | None, as_json: bool) -> None:
     """Measure convergence and traffic against loss, latency and size; write one HTML file."""

@@ -223,12 +223,14 @@ class Client:
         """Extend the context by the answer, then continue or retry."""
         self.world.note(call.outcome, call.machine, call.code, self.number)
         if call.context is not None and call.step.arguments.get("session", True):
-            context = self.context.copy()
-            context.join(call.context)
-            self.context = context
+            self._extend_context(call.context)
         if call is self._call:
             self._call = None
             self._continue(call)
+
+    def _extend_context(self, vector: Mapping[int, int]) -> None:
+        self.context = self.context.copy()
+        self.context.join(vector)
 
     def _give_up(self, call: Call) -> None:
         if call is self._call:
@@ -277,12 +279,14 @@ class Client:
             return
 
         def answer(result: Any, error: CrdtmemError | None) -> None:
-            if call.is_open and error is not None and refused is not None:
-                refused(error)
-            elif call.is_open and error is not None:
-                self.history.answered(call, call.result, error)
-            elif call.is_open:
+            if not call.is_open:
+                return
+            if error is None:
                 answered(result)
+            elif refused is not None:
+                refused(error)
+            else:
+                self.history.answered(call, call.result, error)
 
         ticket = Ticket(answer)
 
@@ -297,11 +301,11 @@ class Client:
     def read(self, machine: Machine, call: Call) -> None:
         """Perform a ``read``: wait for the session's context, then read."""
         arguments = call.step.arguments
-        space, code, key = place_of(arguments["space"], arguments["datatype"], arguments["key"])
+        place = place_of(arguments["space"], arguments["datatype"], arguments["key"])
 
         def read_now(_: Any) -> None:
-            reading = machine.replica.read(space, code, key, machine.date_us())
-            self.remembered[space, code, key] = reading.observed.dots
+            reading = machine.replica.read(*place, machine.date_us())
+            self.remembered[place] = reading.observed.dots
             call.clock_us = machine.date_us()
             call.context = reading.context.vector
             self.history.answered(call, reading, None)
@@ -344,8 +348,7 @@ class Client:
             # A node that stands still may have done so just after its offer.
             self._offered = tuple(sorted(reading.entries, key=canonical_order)[-1:])
             if self._offered:
-                self.context = self.context.copy()
-                self.context.join(reading.context.vector)
+                self._extend_context(reading.context.vector)
         call.offered = [thaw(value) for _, value, _ in self._offered]
         dot = "".join(str(unpack_dot(entry[0])) for entry in self._offered)
         return replace(pop, arguments=(dot,))
@@ -356,15 +359,14 @@ class Client:
         place = place_of(arguments["space"], "document", arguments["key"])
         reading = machine.replica.read(*place, machine.date_us())
         update = text_edit_update(reading, self.random.getrandbits(52) | 1, arguments)
-        space, code, key = place
-        self._commit(machine, call, [Operation(space, code, key, "update", (update,))])
+        self._commit(machine, call, [Operation(*place, "update", (update,))])
 
     def update(self, machine: Machine, call: Call) -> None:
         """Perform an ``update``."""
         arguments = call.step.arguments
-        space, code, key = place_of(arguments["space"], "document", arguments["key"])
+        place = place_of(arguments["space"], "document", arguments["key"])
         update = base64.b64decode(arguments["update"])
-        self._commit(machine, call, [Operation(space, code, key, "update", (update,))])
+        self._commit(machine, call, [Operation(*place, "update", (update,))])
 
     def revise(self, machine: Machine, call: Call) -> None:
         """Perform a ``revise``: read and edit, unless an earlier attempt has, then write."""
@@ -384,8 +386,8 @@ class Client:
             except CrdtmemError as error:
                 self.history.answered(call, None, error)
                 return
-            self._revision, self.context = revision, self.context.copy()
-            self.context.join(revision.reading.context.vector)
+            self._revision = revision
+            self._extend_context(revision.reading.context.vector)
             write()
 
         if self._revision is None:
@@ -400,9 +402,9 @@ class Client:
         other = machines[arguments["to"] % len(machines)]
         if not other.up:
             raise Overloaded("the node that should receive the rights is down")
-        space, code, key = place_of(arguments["space"], "bounded_counter", arguments["key"])
+        place = place_of(arguments["space"], "bounded_counter", arguments["key"])
         to = (arguments["amount"], other.engine.replica_id)
-        self._commit(machine, call, [Operation(space, code, key, "transfer", to)])
+        self._commit(machine, call, [Operation(*place, "transfer", to)])
 
     def policy(self, machine: Machine, call: Call) -> None:
         """Perform a ``policy``, like ``Space.set_policy``."""

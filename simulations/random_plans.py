@@ -346,7 +346,7 @@ def _alone(
     name = random.choice(sorted(unmixed - {tenants.name, bulky.name, Failover.name, leases.name}))
     rate_per_s = _STEPS * _SECOND / safety_us
     steps = WORKLOADS[name].steps(random, random.randint(2, 6), machines, safety_us, rate_per_s)
-    return (name,), tuple(sorted(steps[:_STEPS], key=lambda step: step.at_us))
+    return (name,), _by_time(*steps[:_STEPS])
 
 
 def _steps(
@@ -358,18 +358,14 @@ def _steps(
     names = tuple(random.sample(drawable, min(len(drawable), random.choice((1, 2, 3, 5)))))
     rate_per_s = 2.0 * 40 ** random.random() / len(names)
     rate_per_s = min(rate_per_s, _STEPS * _SECOND / safety_us / len(names))
-    found: list[tuple[int, int, Step]] = []
+    steps: list[Step] = []
     first_client = 0
     for name in names:
         clients = random.randint(1, 6)
         drawn = WORKLOADS[name].steps(random, clients, machines, safety_us, rate_per_s)
-        for step in drawn[:_STEPS]:
-            moved = Step(
-                step.at_us, step.client + first_client, step.machine, step.kind, step.arguments
-            )
-            found.append((moved.at_us, len(found), moved))
+        steps += [replace(step, client=step.client + first_client) for step in drawn[:_STEPS]]
         first_client += clients
-    return names, tuple(step for _, _, step in sorted(found, key=lambda item: item[:2]))
+    return names, _by_time(*steps)
 
 
 def _recorded(random: Random, machines: int, safety_us: int) -> dict[str, list[Step]]:

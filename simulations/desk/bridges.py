@@ -250,7 +250,6 @@ class Bridges:
                     break
                 await asyncio.sleep(2)
         living = [user_of(mail) for mail in self._staff.customers[:5]]
-        erased = [text for one in ledger.erased for text in (one.mail, one.user)]
-        found.tables = await database.search([*living, *erased])
+        found.tables = await database.search(living + ledger.erased_names)
         if not found.tables.keys() & set(living):
             raise LivenessViolation("bridges", "the search of tables finds no living customer")

@@ -139,7 +139,7 @@ def copy(ledger: Ledger) -> Findings:
 def erased_rows(ledger: Ledger) -> Findings:
     """Check that no table of a bridge still mentions an erased customer."""
     for found in ledger.bridged:
-        for text in [text for one in ledger.erased for text in (one.mail, one.user)]:
+        for text in ledger.erased_names:
             yield from finding_for(found.tables.get(text, ()), f"tables with {text} {found.moment}")
 
 

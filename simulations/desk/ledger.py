@@ -143,6 +143,11 @@ class Ledger:
     """By the texts of two facts, when the judge's model was asked about them."""
     _done: set[int] = field(default_factory=set)
 
+    @property
+    def erased_names(self) -> list[str]:
+        """The mail addresses and user names of the erased customers."""
+        return [text for one in self.erased for text in (one.mail, one.user)]
+
     def add(self, step: Step) -> None:
         """Record a step that has ended."""
         self.steps[step.name].append(step)

@@ -453,7 +453,7 @@ class DeskRun:
             held.packing = await settled_packing(desk, metrics, timeout_s=_PACKING_S)
             held.records = [] if self._kafka is None else await self._kafka.replay(region)
         living = [text for mail in self._staff.customers for text in (mail, user_of(mail))]
-        erased = [text for one in ledger.erased for text in (one.mail, one.user)]
+        erased = ledger.erased_names
         sought = [*erased, *living[:20], _IN_EVENTS]
         held.files = await asyncio.to_thread(regions.search_files, region, sought)
         held.logged, held.status = (
