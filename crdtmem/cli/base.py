@@ -191,6 +191,16 @@ def write_options[F: Callable[..., Any]](command: F) -> F:
     return author(trust(durability(command)))
 
 
+def take_options(given: dict[str, Any], *names: str) -> dict[str, Any]:
+    """Remove these options from those of a command, and return them."""
+    return {name: given.pop(name) for name in names}
+
+
+def take_node_options(given: dict[str, Any]) -> dict[str, Any]:
+    """Remove the options that name the node from those of a command, and return them."""
+    return take_options(given, "node_url", "config_path", "timeout_ms")
+
+
 def column_meanings(columns: Sequence[str]) -> dict[str, str]:
     """Return the meaning of each column that ``column_option`` names."""
     for column in columns:

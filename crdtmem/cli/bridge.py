@@ -12,7 +12,14 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import ask, column_meanings, column_option, node_options, parse_space
+from crdtmem.cli.base import (
+    ask,
+    column_meanings,
+    column_option,
+    node_options,
+    parse_space,
+    take_options,
+)
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_FOUND, print_json
 from crdtmem.cli.terminal import one_line
@@ -197,7 +204,7 @@ def bridge_command(
     _check_take(take, len(names), has_options=any([about, where["columns"], durability != "local"]))
     _check_remove(remove=remove, verify=verify)
     _check_types(types)
-    stored_as = {one: where.pop(one) for one in ("become", "plain_keys", "source_times")}
+    stored_as = take_options(where, "become", "plain_keys", "source_times")
     stored_as["columns"] = source_columns(column_meanings(where.pop("columns")))
     printer, every_s = _Printer(as_json=as_json), verify_every_ms / 1_000
     how = {"verify_every_s": every_s, "replaces": where.pop("replace")}

@@ -11,7 +11,7 @@ import click
 from crdtmem.api.conflicts import content_text, forked_thread, one_per_fork
 from crdtmem.api.facts.fact import Claim
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
-from crdtmem.cli.exit_codes import json_text, print_json
+from crdtmem.cli.exit_codes import json_text, plain_text, print_json
 from crdtmem.cli.file_keys import files_of
 from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line
@@ -107,7 +107,7 @@ def _rows(
         yield from _rows_of_part(conflict, place, texts, [mark and not thread for mark in is_read])
         return
     for path, parts in conflict.parts.items():
-        texts = ["(removed)" if part is ABSENT else _part_text(part) for part in parts]
+        texts = ["(removed)" if part is ABSENT else plain_text(part) for part in parts]
         if conflict.file is None or type(conflict.value) is str:
             # Otherwise it is a long file, which is listed by its hash.
             read = _part_at(conflict.value, path)
@@ -134,10 +134,6 @@ def _part_at(value: Any, path: PartPath) -> Any:
     return value
 
 
-def _part_text(part: Any) -> str:
-    return part if type(part) is str else json_text(part)
-
-
 def _rows_of_sides(conflict: Conflict, topic: Topic) -> Iterator[tuple[str, ...]]:
     for at, (first, *_) in enumerate(topic.findings):
         place = ("", "") if at else (f"{space_text(conflict.space)}  {topic.name or topic.id}", "*")
@@ -150,7 +146,7 @@ def _text(conflict: Conflict, value: Any) -> str:
         return str(Claim.of(value))
     if conflict.file is not None:
         return content_text(value)
-    return _part_text(value)
+    return plain_text(value)
 
 
 def _way_out(shown: list[Conflict], topics: Container[tuple[Any, str]]) -> str:

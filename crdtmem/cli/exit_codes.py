@@ -139,7 +139,12 @@ def field_text(field: Any) -> str:
     """Format a field for display: a list of strings as ``a/b``, other non-strings as JSON."""
     if type(field) is list and all(type(name) is str for name in field):
         return "/".join(field)
-    return field if type(field) is str else json_text(field)
+    return plain_text(field)
+
+
+def plain_text(value: Any) -> str:
+    """Format a value for display: a string as it is, anything else as JSON."""
+    return value if type(value) is str else json_text(value)
 
 
 def print_json(value: Any) -> None:

@@ -29,7 +29,7 @@ from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.cli.base import ask, find_space, node_options, write_options
 from crdtmem.cli.durations import ttl_options
-from crdtmem.cli.exit_codes import json_text, print_json, print_result
+from crdtmem.cli.exit_codes import json_text, plain_text, print_json, print_result
 from crdtmem.cli.fact_options import (
     ask_facts,
     everybody_option,
@@ -208,7 +208,7 @@ def _show(fact: Fact) -> None:
     for name, item in value.items():
         if name.endswith("_us"):
             name, item = name.removesuffix("_us"), local_time(item)
-        rows.append((name.replace("_", " "), item if type(item) is str else json_text(item)))
+        rows.append((name.replace("_", " "), plain_text(item)))
     print_table((), rows, framed=False)
     if fact.claims:
         print_table(

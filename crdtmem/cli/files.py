@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from crdtmem.api.files import Files
-from crdtmem.cli.base import ask, find_space, node_options, parse_space, write_options
+from crdtmem.cli.base import ask, find_space, node_options, parse_space, take_options, write_options
 from crdtmem.cli.exit_codes import print_json
 from crdtmem.cli.operation_ids import counts_once
 from crdtmem.cli.reading_commands import only_reads
@@ -153,7 +153,7 @@ def _restore(space: str, path: str, as_of: str, as_json: bool, **given: Any) -> 
     \b
     crdtmem files restore me/notes projects --as-of 10m
     """
-    writer = {option: given.pop(option) for option in ("author", "trust", "durability")}
+    writer = take_options(given, "author", "trust", "durability")
 
     async def restore(client: Client) -> list[str]:
         session = client.session(**writer, timeout_ms=given["timeout_ms"])

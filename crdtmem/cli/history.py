@@ -9,7 +9,7 @@ import click
 
 from crdtmem.api.versions import KeyHistory, Version
 from crdtmem.cli.base import ask, find_space, limit_option, node_options
-from crdtmem.cli.exit_codes import json_text, print_json
+from crdtmem.cli.exit_codes import json_text, plain_text, print_json
 from crdtmem.cli.tables import print_table
 from crdtmem.cli.terminal import one_line
 from crdtmem.cli.times import local_time
@@ -75,7 +75,7 @@ def show_history(history: KeyHistory, note: str, said: Callable[[Version], str])
             local_time(written_us(version.metadata, version.physical_us)),
             version.author or "-",
             version.region,
-            "" if version.field is None else _name_of(version.field),
+            "" if version.field is None else plain_text(version.field),
             "removed" if version.removed else said(version),
             version.dot,
             "?" if version.superseded is None else " ".join(version.superseded),
@@ -91,7 +91,3 @@ def show_history(history: KeyHistory, note: str, said: Callable[[Version], str])
         click.echo(one_line(note), err=True)
     if history.cursor is not None:
         click.echo(f"there is more: --after {history.cursor}", err=True)
-
-
-def _name_of(field: Any) -> str:
-    return field if type(field) is str else json_text(field)

@@ -9,7 +9,7 @@ import click
 
 from crdtmem.api.facts.nearest import MOST_NEAREST
 from crdtmem.api.jobs.lease import takeover_after
-from crdtmem.cli.base import given_key, node_options, write_options
+from crdtmem.cli.base import given_key, node_options, take_options, write_options
 from crdtmem.cli.exit_codes import json_text, print_result
 from crdtmem.cli.fact_options import (
     ask_facts,
@@ -74,7 +74,7 @@ def judge_command(
     key, timeout_ms = os.environ.get(KEY_VARIABLE, ""), given.pop("model_timeout")
     headers = given.pop("model_headers")
     judge = ModelJudge(url, model, key=key, timeout_ms=timeout_ms, headers=headers)
-    chosen = {name: given.pop(name) for name in ("nearest", "below", "everybody")}
+    chosen = take_options(given, "nearest", "below", "everybody")
     if given.pop("screen"):
         from crdtmem.recall.pair_screen import PairScreen
 

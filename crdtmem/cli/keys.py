@@ -9,7 +9,15 @@ from typing import Any
 
 import click
 
-from crdtmem.cli.base import ask, json_option, limit_option, node_options, parse_space, request
+from crdtmem.cli.base import (
+    ask,
+    json_option,
+    limit_option,
+    node_options,
+    parse_space,
+    request,
+    take_node_options,
+)
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import print_json, print_result
 from crdtmem.cli.operation_ids import counts_once
@@ -95,7 +103,7 @@ def _create(name: str, out: Path | None, as_json: bool, **given: Any) -> None:
     \b
     crdtmem keys create planner --role write --space team --expires-in 90d --out planner.key
     """
-    where = {option: given.pop(option) for option in ("node_url", "config_path", "timeout_ms")}
+    where = take_node_options(given)
     expires_in = given.pop("expires_in")
     wanted = given | {
         "name": name,

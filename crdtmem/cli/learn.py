@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from crdtmem.cli.base import ask, node_options, parse_space, write_options
+from crdtmem.cli.base import ask, node_options, parse_space, take_options, write_options
 from crdtmem.cli.exit_codes import json_text
 from crdtmem.cli.fact_options import model_headers_option, model_options
 from crdtmem.crdt.text.counted import counted
@@ -68,7 +68,7 @@ def learn_command(space: str, url: str, model: str, as_json: bool, **given: Any)
     extractor = ModelExtractor(
         url, model, key=key, timeout_ms=timeout_ms, headers=headers, temperature=temperature
     )
-    writer = {name: given.pop(name) for name in ("author", "trust", "durability")}
+    writer = take_options(given, "author", "trust", "durability")
     calls, concurrency, spread = map(given.pop, ("calls", "concurrency", "spread"))
 
     def report(counts: Learned) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from crdtmem.api.choices import Choice, conflicts_to_settle, select_conflict, settle_by_choice
-from crdtmem.cli.base import ask, find_space, node_options, write_options
+from crdtmem.cli.base import ask, find_space, node_options, take_options, write_options
 from crdtmem.cli.exit_codes import print_result
 from crdtmem.cli.values import parse_value_argument
 from crdtmem.crdt.edits import ABSENT, PartPath
@@ -74,7 +74,7 @@ def settle_command(
     """
     decided = {_path(path): value if text else _value(value) for path, value in parts}
     choice = Choice(side, decided | dict.fromkeys(map(_path, remove), ABSENT))
-    options = {name: rest.pop(name) for name in ("author", "trust", "durability")}
+    options = take_options(rest, "author", "trust", "durability")
 
     async def write(client: Client) -> Committed:
         session = client.session(**options, timeout_ms=rest["timeout_ms"])

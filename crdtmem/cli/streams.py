@@ -16,6 +16,7 @@ from crdtmem.cli.base import (
     limit_option,
     node_options,
     parse_space,
+    take_options,
     write_options,
 )
 from crdtmem.cli.durations import Duration
@@ -89,9 +90,9 @@ def _publish(space: str, stream: str, value: str, text: bool, as_json: bool, **g
     \b
     crdtmem stream publish team/runs calls '{"tool": "search"}' --kind call
     """
-    writer = {option: given.pop(option) for option in ("author", "trust", "durability")}
+    writer = take_options(given, "author", "trust", "durability")
     writer["about"] = given.pop("about") or ()
-    parts = {part: given.pop(part) for part in ("kind", "key", "answers", "undoes", "basis")}
+    parts = take_options(given, "kind", "key", "answers", "undoes", "basis")
     operation_id = given.pop("operation_id")
     event = value if text else parse_value_argument(value)
 
@@ -394,8 +395,8 @@ def _consume(
     if command and shutil.which(command[0]) is None:
         # Otherwise the consumer would reject every event of the stream.
         raise click.UsageError(f"expected an executable program, got {command[0]!r}")
-    terms = {n: where.pop(n) for n in ("consumer", "lease_ms", "max_handling_ms", "max_attempts")}
-    pace = {name: where.pop(name) for name in ("limit", "idle_ms", "retry_ms")}
+    terms = take_options(where, "consumer", "lease_ms", "max_handling_ms", "max_attempts")
+    pace = take_options(where, "limit", "idle_ms", "retry_ms")
     moments = where.pop("after"), where.pop("seek")
 
     def show(event: Event) -> None:

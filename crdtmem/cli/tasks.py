@@ -11,7 +11,14 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from crdtmem.cli.base import CALL_KEY, ask, limit_option, node_options, parse_space
+from crdtmem.cli.base import (
+    CALL_KEY,
+    ask,
+    limit_option,
+    node_options,
+    parse_space,
+    take_node_options,
+)
 from crdtmem.cli.durations import Duration
 from crdtmem.cli.exit_codes import EXIT_REFUSED, json_text, print_json, print_result
 from crdtmem.cli.operation_ids import counts_once
@@ -71,11 +78,6 @@ def _call[T](
     return ask(work, **where)
 
 
-def _take_node_options(given: dict[str, Any]) -> dict[str, Any]:
-    """Remove the options that name the node from those of a command, and return them."""
-    return {name: given.pop(name) for name in ("node_url", "config_path", "timeout_ms")}
-
-
 @tasks_command.command("add")
 @click.argument("space")
 @click.argument("value")
@@ -129,7 +131,7 @@ def _take_node_options(given: dict[str, Any]) -> dict[str, Any]:
 @counts_once()
 def _add(space: str, value: str, worker: str, as_json: bool, **given: Any) -> None:
     """Add a task to SPACE, and print its id. VALUE is JSON, or else text."""
-    where = _take_node_options(given)
+    where = take_node_options(given)
     call_key = click.get_current_context().meta.get(CALL_KEY)
 
     async def add(client: Client) -> Task:
@@ -264,7 +266,7 @@ def _work(space: str, command: tuple[str, ...], worker: str, as_json: bool, **gi
     if shutil.which(command[0]) is None:
         # Otherwise the worker would fail every task of the queue.
         raise click.UsageError(f"expected an executable program, got {command[0]!r}")
-    where = _take_node_options(given)
+    where = take_node_options(given)
 
     async def work(client: Client) -> None:
         tasks = client.session(author=worker).space(parse_space(space)).tasks
