@@ -20,21 +20,23 @@ async def _persons(served: Served, word: str) -> set[str]:
     return {person for mention in found for person in mention.about}
 
 
-async def _submit(served: Served, path: str, **fields: Any) -> None:
+async def _submit(
+    served: Served, path: str, about: str = "carol", status: int = 303, **fields: Any
+) -> None:
     headers = {
         "Origin": served.base, "Content-Type": "application/x-www-form-urlencoded",
-        "X-About": "carol",
+        "X-About": about,
     }  # fmt: skip
     data = urlencode({"once": "1", **fields})
     async with served.session.post(
         served.base + path, data=data, headers=headers, allow_redirects=False
     ) as answer:
-        assert answer.status == 303, await answer.text()
+        assert answer.status == status, await answer.text()
 
 
 @pytest.mark.parametrize("datatype", ["register", "map"])
 @pytest.mark.parametrize(
-    ("field", "persons"), [("chosen", {"alice", "carol"}), ("written", {"alice", "bob", "carol"})]
+    ("field", "persons"), [("chosen", {"alice"}), ("written", {"alice", "bob"})]
 )
 def test_settled_value_is_about_the_persons_of_what_it_settles(
     tmp_path: Path, datatype: str, field: str, persons: set[str]
@@ -51,7 +53,10 @@ def test_settled_value_is_about_the_persons_of_what_it_settles(
         (rome,) = [side["dot"] for side in conflict.siblings if side["value"] == "Rome"]
         answer = rome if field == "chosen" else "Bern"
         form = {field: answer, "observed": observed, "member": json.dumps(conflict.path)}
-        await _submit(served, f"/conflicts/team/city?datatype={datatype}", **form)
+        page = f"/conflicts/team/city?datatype={datatype}"
+        # The erasure of a further person would delete what the others have written.
+        await _submit(served, page, about="carol", status=400, **form)
+        await _submit(served, page, about="", **form)
         assert await _persons(served, "Rome" if field == "chosen" else "Bern") == persons
 
     run(tmp_path, scene, store=f"sqlite:///{tmp_path}/store.db")
