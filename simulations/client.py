@@ -570,7 +570,7 @@ def operation_of(row: list[Any]) -> Operation:
     elif rest and rest[0]:
         options = Options(
             ttl_ms=rest[0].get("ttl_ms"),
-            whole_key=rest[0].get("renews", False),
+            renews=rest[0].get("renews", False),
             metadata=dict(rest[0].get("metadata", {})),
         )
     return Operation(*place_of(space, datatype, key), name, tuple(arguments), options)

@@ -373,10 +373,16 @@ def marked_counter_error(key: str) -> InvalidValue:
     )
 
 
+def about_nobody(metadata: Metadata) -> Metadata:
+    """Return metadata without subjects, which also overrides those of its transaction."""
+    return ascending({**metadata, SUBJECTS: ()})
+
+
 def about_only(metadata: Metadata, persons: Collection[str], shared: Metadata) -> Metadata:
     """Return metadata with just these subjects, whichever its transaction's (``shared``) names."""
-    own = {**metadata, SUBJECTS: ()} if SUBJECTS in shared else metadata
-    return with_persons(ascending(own), persons)
+    return with_persons(
+        about_nobody(metadata) if SUBJECTS in shared else ascending(metadata), persons
+    )
 
 
 def is_by_erasure(stamp: Stamp, *, is_removal: bool) -> bool:

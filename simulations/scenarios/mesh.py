@@ -1,8 +1,9 @@
 """Nodes find each other by the mesh while machines, keys and datagrams fail."""
 
-from crdtmem.crdt.units import HOUR_US, SECOND_US
 from simulations.stage import Stage, scenario
 
+_SECOND_US = 1_000_000
+_HOUR_US = 3_600_000_000
 _HALF_HOUR_S = 1_800
 _DAY_S = 86_400
 
@@ -93,8 +94,8 @@ def rotating_keys(stage: Stage) -> None:
             "rotate_keys",
             absent=absent,
             down=down,
-            every_us=40 * SECOND_US,
-            for_us=240 * SECOND_US,
+            every_us=40 * _SECOND_US,
+            for_us=240 * _SECOND_US,
         )
         stage.run(230)
         stage.expect(absent not in stage.shown("eu-west-1"), f"{absent} is listed as dead")
@@ -159,7 +160,7 @@ def mesh_month_offline(stage: Stage) -> None:
     other, and each receives what the other had written alone.
     """
     # Idle streams are checked once an hour, so that the month passes quickly.
-    stage.settings(sync__ping_us=HOUR_US, sync__digest_us=HOUR_US, sync__silence_us=3 * HOUR_US)
+    stage.settings(sync__ping_us=_HOUR_US, sync__digest_us=_HOUR_US, sync__silence_us=3 * _HOUR_US)
     stage.start_regions("eu-west", "ap-southeast", by="mesh")
     stage.gather()
     stage.run(40)

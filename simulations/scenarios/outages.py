@@ -1,8 +1,8 @@
 """Machines and regions fail, stay away, and return."""
 
-from crdtmem.crdt.units import HOUR_US
 from simulations.stage import Stage, scenario
 
+_HOUR_US = 3_600_000_000
 _DAY_S = 86_400
 _LOST = ("us-west", "sa-east", "ap-south")
 
@@ -90,9 +90,9 @@ def month_offline(stage: Stage) -> None:
     stage.settings(
         sync_log_bytes=20_000,
         checkpoint_bytes=10_000,
-        sync__ping_us=HOUR_US,
-        sync__digest_us=HOUR_US,
-        sync__silence_us=3 * HOUR_US,
+        sync__ping_us=_HOUR_US,
+        sync__digest_us=_HOUR_US,
+        sync__silence_us=3 * _HOUR_US,
     )
     stage.regions("eu-west", "us-east", "ap-southeast")
     stage.start(topology="star")

@@ -28,11 +28,12 @@ class Scene:
         self.regions = regions
         self.calls = []
         self.tasks = {}
+        self.about = ()
         self.thinking = {}
         """By region, what its rule awaits before it answers; a result of false leaves it open."""
 
     def space(self, name, trust=0):
-        return self.regions[name].session(author=name, trust=trust).space("team")
+        return self.regions[name].session(author=name, trust=trust, about=self.about).space("team")
 
     def rule(self, name):
         async def greatest(conflict):
@@ -299,6 +300,7 @@ def test_lease_is_no_data_of_the_user_and_needs_no_room_in_a_quota(below):
         await scene.space("eu").set_policy(Policy(quota_keys=1, below=below))
         await regions.converge()
         async with await memory.changes() as feed:
+            scene.about = "ann"
             for name in NAMES:
                 space = regions[name].session(author="settler", about="ann").space("team")
                 scene.start(name, space=space)

@@ -55,7 +55,7 @@ class Notes[N: tuple[Any, ...]]:
     def adding(self, notes: Iterable[N], lifetime_us: int | None = None) -> list[Operation]:
         """Return the writes that add some notes."""
         ttl_ms = None if lifetime_us is None else lifetime_us // 1_000
-        options = Options(ttl_ms=ttl_ms, metadata=with_persons({}, self._about))
+        options = Options(ttl_ms=ttl_ms, renews=False, metadata=with_persons({}, self._about))
         return [Operation(*self._place, "add", ([*one],), options) for one in notes]
 
     def removing(self, notes: Iterable[N]) -> list[Operation]:

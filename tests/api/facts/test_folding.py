@@ -77,7 +77,9 @@ def test_folded_hits_equal_those_of_two_searches(tmp_path):
                     for count in (10,) if options else (1, 3, 10, 30):
                         node.service.requests.clear()
                         hits = await facts.recall(question, count=count, **options)
-                        assert node.service.requests.get("recall", 1) == 1
+                        # A client cannot tell whether the user's group had facts in the past.
+                        places = 2 if options is past else 1
+                        assert node.service.requests.get("recall", places) == places
                         found = [(h.fact, h.score, h.instead_of, [*h.turns]) for h in hits]
                         assert found == await by_two_searches(facts, question, count, **options)
                 assert any(hit.turns for hit in hits)
