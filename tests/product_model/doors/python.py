@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from crdtmem import attach, connect, connect_sync
+from crdtmem.api.facts.user_facts import UserFacts
 from tests.product_model.answers import check_plain_data
 from tests.product_model.calls import Call, NotOffered, links_of, perform, perform_sync, plain
 from tests.product_model.cluster import PATIENCE_MS
@@ -16,7 +17,8 @@ CALLED: set[str] = set()
 
 def _note(target: Any, name: str) -> None:
     for kind in type(target).__mro__:
-        if name in vars(kind):
+        # ``UserFacts`` passes each call on to the method of ``Facts``.
+        if name in vars(kind) and kind is not UserFacts:
             CALLED.add(f"{kind.__name__}.{name}")
             return
 

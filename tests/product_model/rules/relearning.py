@@ -17,7 +17,12 @@ def learn_a_failed_turn_again(step: Step) -> None:
     step.key, step.labels, step.author = None, CHATS, "agent"
     pet, talk = step.text("turn", step.user), f"talk {len(step.model.tags)}"
     told, learned, answers = f"I keep {pet}", f"The user keeps {pet}", ["nonsense"]
-    extractor = ModelExtractor.using(lambda *_: answers[-1], "rule")
+
+    def answer(*prompt: object) -> str:
+        # A learner also gets the turns that programs without one have stored since its last run.
+        return answers[-1] if told in str(prompt) else json.dumps({"facts": []})
+
+    extractor = ModelExtractor.using(answer, "rule")
     with AgentMemory(step.cluster.agent_url(step.region), extractor, space=CHATS) as agent:
         agent.of(step.user, talk).before(told)
         assert not agent.wait_for_learning()
