@@ -161,7 +161,9 @@ def test_released_client_agrees_with_the_model(tmp_path: Path) -> None:
     with released_door(tmp_path) as released:
         record = Record([*DOORS, released])
         for seed in range(1, 1 + deep(1)):
-            play(record, tour(rounds=1, first_seed=seed), seed)
+            # The release's client words its own prompts, which do not name an upcoming value.
+            rules = [name for name in tour(rounds=1, first_seed=seed) if name != "plan_a_move"]
+            play(record, rules, seed)
     assert record.answers.keys() == {door.name for door in record.doors}
 
 

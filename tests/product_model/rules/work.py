@@ -86,7 +86,10 @@ def claim(step: Step, *names: str) -> Claimed:
     held, tasks = step.model.tasks[step.labels], step.authored.tasks
     kinds = [held[name].kind for name in names]
     claimed = step.write(tasks.claim(kinds=kinds, for_ms=_LEASE_MS, timeout_ms=PATIENCE_MS))
-    assert claimed is not None, "no task was handed out"
+    if claimed is None:
+        waiting = {name: held[name] for name in names if held[name].state == "waiting"}
+        stored = [step.read(tasks.get(name)) for name in waiting]
+        raise AssertionError(f"no task was handed out: the model has {waiting}, the node {stored}")
     due = [held[name] for name in names if held[name].state == "waiting"]
     due, task = [one for one in due if not one.is_delayed], held[claimed["id"]]
     assert task in due, f"{task} was handed out"
