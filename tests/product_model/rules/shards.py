@@ -31,6 +31,10 @@ def split_shard(step: Step) -> None:
         return
     product.close_doors()
     cluster.split()
+    # The former homes are no members of the new shard, so its oldest member takes their tasks.
+    for tasks in step.model.tasks.values():
+        for task in tasks.values():
+            task.home = ""
     # Only the first node of the new shard has the history.
     product.has_gaps, product.backups = True, {}
     step.key = None
