@@ -192,6 +192,9 @@ class HarnessView:
             if not self.trust_ordered or stamp.trust <= self._stamp.trust
         )
 
+    def persons_of_edit(self, edited: Any) -> frozenset[str]:
+        return frozenset()
+
     def put(
         self,
         value: Any,
