@@ -85,7 +85,7 @@ Merge: how key
 Policy: schema
 crdtmem.agent: is_outage
 crdtmem.testing.laws: MergeExample ModelReport
-simulations.stage.Stage: expect_value links_of
+simulations.stage.Stage: expect_value expect_write links_of start_regions
 """)
 """The Python names that this version documents too. Its list takes their place."""
 

@@ -596,16 +596,15 @@ def _restated(
 
 
 def _as_merged(live: list[Entry], reader: SpaceReader) -> list[Entry]:
-    """Return a register's siblings with the merged ones as one, unless their persons differ."""
+    """Return a register's siblings with the merged ones as one, about the persons of them all."""
     shown = most_trusted(tuple(live)) if reader.trust_ordered else tuple(live)
-    persons = {persons_of([entry]) for entry in shown}
-    if len(persons) > 1 or len([entry for entry in shown if not is_stub(entry)]) < 2:
+    if len([entry for entry in shown if not is_stub(entry)]) < 2:
         return live
     found = [entry for entry in live if entry not in shown]
     ends_us = [stamp.expires_at_us or 0 for _, _, stamp in shown]
     for (dot, _, held), value, marks in folded(shown, reader.schemas):
         stamp = copy(held)
-        stamp.metadata = {**held.metadata, **marks}
+        stamp.metadata = with_persons({**held.metadata, **marks}, persons_of(shown))
         stamp.expires_at_us = max(ends_us) if all(ends_us) else None
         found.append((dot, value, stamp))
     return found

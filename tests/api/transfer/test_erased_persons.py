@@ -124,7 +124,7 @@ def test_programs_own_metadata_s_names_no_person():
     with_two_memories(scene)
 
 
-def test_erasure_in_a_copy_leaves_the_concurrent_part_of_another_person():
+def test_erasure_in_a_copy_refuses_a_value_merged_from_two_persons():
     with Regions("eu", "us") as regions:
         regions.cut("eu")
         for region, person in ("eu", "alice"), ("us", "bob"):
