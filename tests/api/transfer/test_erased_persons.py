@@ -138,8 +138,9 @@ def test_erasure_in_a_copy_refuses_a_value_merged_from_two_persons():
     async def scene(_, target):
         await imported(target, records)
         assert await notes(target).get("guests") == merged
-        await target.erase("alice", reason="asked")
-        assert await notes(target).get("guests") == ["bob"]
+        with pytest.raises(ConditionFailed, match="'guests'"):
+            await target.erase("alice", reason="asked")
+        assert await notes(target).get("guests") == merged
 
     assert sorted(merged) == ["alice", "bob"]
     with_two_memories(scene)
