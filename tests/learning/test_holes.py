@@ -165,6 +165,20 @@ def test_request_stays_out_once_its_digest_has_gone(chat, flow, rest, name, goes
     assert texts_in(chat) == before + Counter("cC")
 
 
+def test_later_request_does_not_prolong_the_digest_of_an_earlier_one(chat):
+    forget_in(chat, "turn", message(ASKED, ""))
+    chat.regions.advance(days=25)
+    chat.own.remember("The user has asthma.")
+    asthma = chat.own.find("asthma")[0].id
+    with chat.own.turn(later := "Forget my asthma.") as turn:
+        turn.call_tool("forget", {"memory_id": asthma, "request": later})
+        turn.finish("Done.")
+    chat.regions.advance(days=10)
+    exported = str([*chat.regions.sync("eu").export()])
+    assert request_digest(later, "") in exported
+    assert request_digest(ASKED, "") not in exported
+
+
 @pytest.mark.parametrize("flow", ["before", "turn"])
 @pytest.mark.parametrize("when", ["at once", "exact", "blind after another message"])
 def test_message_as_long_as_a_dropped_request_is_stored(chat, flow, when):

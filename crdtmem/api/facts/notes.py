@@ -18,6 +18,12 @@ from crdtmem.crdt.subjects import with_persons
 from crdtmem.replica.transaction import Operation, Options
 
 
+def options_of_notes(about: Iterable[str], lifetime_us: int | None = None) -> Options:
+    """Return the options of a write of notes. Its lifetime does not prolong earlier notes."""
+    ttl_ms = None if lifetime_us is None else lifetime_us // 1_000
+    return Options(ttl_ms=ttl_ms, renews=False, metadata=with_persons({}, about))
+
+
 class Notes[N: tuple[Any, ...]]:
     """The notes under one key, which are about some persons.
 
@@ -54,11 +60,10 @@ class Notes[N: tuple[Any, ...]]:
 
     def adding(self, notes: Iterable[N], lifetime_us: int | None = None) -> list[Operation]:
         """Return the writes that add some notes."""
-        ttl_ms = None if lifetime_us is None else lifetime_us // 1_000
-        options = Options(ttl_ms=ttl_ms, renews=False, metadata=with_persons({}, self._about))
+        options = options_of_notes(self._about, lifetime_us)
         return [Operation(*self._place, "add", ([*one],), options) for one in notes]
 
     def removing(self, notes: Iterable[N]) -> list[Operation]:
         """Return the writes that remove some notes."""
-        options = Options(metadata=with_persons({}, self._about))
+        options = options_of_notes(self._about)
         return [Operation(*self._place, "remove", ([*one],), options) for one in notes]
