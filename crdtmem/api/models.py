@@ -59,10 +59,14 @@ def _schema_of(model: Any) -> dict[str, Any]:
         )
     from pydantic import PydanticUserError, TypeAdapter
 
+    from crdtmem.api.model_serializers import BehindSerializers
+
     try:
         adapter = TypeAdapter(model)
         schema, aliased = [
-            adapter.json_schema(by_alias=by_alias, mode="serialization")
+            adapter.json_schema(
+                by_alias=by_alias, mode="serialization", schema_generator=BehindSerializers
+            )
             for by_alias in (False, True)
         ]
     except (PydanticUserError, NameError, TypeError, AttributeError, KeyError) as error:

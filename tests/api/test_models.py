@@ -13,7 +13,18 @@ from typing import Annotated, Any, Literal, NewType, NotRequired, TypedDict
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, computed_field, create_model
+from pydantic import (
+    BaseModel,
+    ConfigDict,
+    Field,
+    PlainSerializer,
+    TypeAdapter,
+    computed_field,
+    create_model,
+    field_serializer,
+    model_serializer,
+    model_validator,
+)
 
 from crdtmem import InvalidValue, Merge, Policy
 from crdtmem.api.models import schema_text
@@ -53,7 +64,25 @@ class CartDict(TypedDict):
     gift: NotRequired[Annotated[Item, Merge("atomic")]]
 
 
-@pytest.mark.parametrize("model", [Cart, CartClass, CartDict, Cart | None])
+class SerializedCart(BaseModel):
+    items: Annotated[list[Item], Merge(key="sku")] = Field(max_length=2)
+    tags: set[str] | None = None
+    gift: Annotated[Item, Merge("atomic")] | None = None
+
+    @model_validator(mode="after")
+    def check(self) -> SerializedCart:
+        return self
+
+    @field_serializer("tags")
+    def in_order(self, tags: set[str] | None) -> list[str]:
+        return sorted(tags or ())
+
+    @model_serializer(mode="wrap")
+    def without_none(self, handler: Any) -> dict[str, Any]:
+        return {name: part for name, part in handler(self).items() if part is not None}
+
+
+@pytest.mark.parametrize("model", [Cart, CartClass, CartDict, Cart | None, SerializedCart])
 def test_each_kind_of_model_declares_and_checks_its_fields(model: Any) -> None:
     cart, item = declared(model), {"sku": "tea", "count": 1}
     assert (cart.how, cart.below("tags").how, cart.below("gift").how) == (None, "set", "atomic")
@@ -62,6 +91,11 @@ def test_each_kind_of_model_declares_and_checks_its_fields(model: Any) -> None:
     assert cart.accepts({"items": [item], "tags": []})
     for wrong in ([item] * 3, [{"sku": "tea"}], [item | {"count": 0}]):
         assert not cart.accepts({"items": wrong, "tags": []})
+
+
+def test_serializer_that_changes_the_type_describes_the_part() -> None:
+    joined = declared(Annotated[list[str], PlainSerializer(",".join, return_type=str)])
+    assert (joined.accepts("a,b"), joined.accepts(["a", "b"])) == (True, False)
 
 
 def test_whole_model_is_declared_atomic_without_changing_the_model() -> None:

@@ -129,17 +129,18 @@ class Declared:
         first, *others = {describing(self.variants, [value]) for value in values}
         return None if others or not first else first.narrowed(values)
 
-    def fit(self, value: Any) -> tuple[int, bool] | None:
-        """Return how many names of a value are fields, and whether it is valid.
+    def fit(self, value: Any) -> tuple[bool, int, bool] | None:
+        """Return a rank for how well the schema describes a value; ``None`` if it does not.
 
-        Returns ``None`` if the schema does not describe the value. It describes a dict that has
-        only its fields even if that is not valid, as when the model has got another field since.
+        It describes an invalid dict if most of its names are fields, as in a value of the model's
+        former or next version. That ranks below a valid value, and below one with only fields.
         """
         is_valid, names = self.accepts(value), value.keys() if type(value) is dict else ()
         known = max(
             [len(variant.fields.intersection(names)) for variant in self.variants or [self]]
         )
-        return (known, is_valid) if is_valid or 0 < known == len(names) else None
+        is_close = is_valid or 0 < known == len(names)
+        return (is_close, known, is_valid) if is_close or 2 * known > len(names) else None
 
     def with_sorted_sets(self, value: Any) -> Any:
         """Return a frozen value in which each declared set has one fixed order."""

@@ -237,7 +237,7 @@ def _check_declaration(place: Place, declared: Declared) -> None:
         is_text = not _may_be(variant, "integer", "number", "boolean")
         is_ordered = variant.terms("enum") or _TIMES.intersection(variant.terms("format"))
         if how in EXTREMES and is_text and not is_ordered:
-            hint = "mark a number, a date, a time stamp or a choice of texts"
+            hint = "mark a number other than a Decimal, a date, a time stamp or a choice of texts"
             raise _refusal(place, f"declares a {how}, but its values have no order", hint)
         for record in _all_variants(variant.items) if has_key else ():
             if not _may_be(record, "object") or (record.fields and key not in record.fields):

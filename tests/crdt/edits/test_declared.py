@@ -64,6 +64,10 @@ CERTAIN = {
     "removal within a record": (
         BY_ROW, [seat(1, "", "x")], [seat(1)], [seat(1, "", "x", "y")], [seat(1, "", "y")],
     ),
+    "record that both drop for different ones": (
+        BY_ROW, [seat(1), seat(2)], [seat(2), seat(3)], [seat(2), seat(4)],
+        [seat(2), seat(3), seat(4)],
+    ),
     "one record replaced by two others": (
         BY_ROW, [seat(1), seat(2)], [seat(1), seat(5)], [seat(1), seat(6)],
         [seat(1), seat(6), seat(5)],
@@ -247,15 +251,47 @@ def test_maximum_of_values_that_were_created_apart():
     assert (register.read(), register.is_listed) == (7, False)
 
 
-def test_schema_that_describes_no_version_is_ignored():
-    schema = ATOMIC | {"required": ["sku"]}
-    register = healed({"a": 0, "b": 0}, {"a": 1, "b": 0}, {"a": 0, "b": 1}, schema=schema)
-    assert (register.read(), register.is_listed) == ({"a": 1, "b": 1}, False)
+@pytest.mark.parametrize("more", [{}, {"id": 7}], ids=["no field", "one field of three"])
+def test_schema_that_describes_no_version_is_ignored(more):
+    schema = ATOMIC | {"properties": {"id": {}}, "required": ["sku"]}
+    versions = {"a": 0, "b": 0}, {"a": 1, "b": 0}, {"a": 0, "b": 1}
+    register = healed(*[version | more for version in versions], schema=schema)
+    assert (register.read(), register.is_listed) == ({"a": 1, "b": 1} | more, False)
 
 
-@pytest.mark.parametrize("more", [{}, {"note": None}], ids=["missing field", "invalid field"])
-def test_markers_hold_for_a_value_that_has_only_fields_of_the_schema(more):
-    schema = {"properties": {"price": ATOMIC, "note": {"type": "string"}}, "required": ["note"]}
+@pytest.mark.parametrize("schema", [BY_ROW, None])
+def test_record_that_two_of_three_writers_add_hides_no_other_record(schema):
+    registers = [Register(number, schema=schema) for number in (1, 2, 3)]
+    registers[0].put([], 10)
+    exchange(*registers)
+    for at, (register, row) in enumerate(zip(registers, (1, 2, 2), strict=True)):
+        register.put([{"id": row, "row": row}], 20 + at)
+    exchange(*registers)
+    assert [record["row"] for record in registers[0].read()] == [1, 2]
+    assert not registers[0].is_listed
+
+
+def test_side_that_a_later_write_has_made_invalid_has_a_complaint():
+    versions = [seat(1), seat(2)], [seat(1)], [seat(1), seat(2, "Ann")]
+    register = healed(*versions, schema=BY_ROW | {"minItems": 1})
+
+    def complaints():
+        _, sides = alternatives_of(register.entries, (), register.schemas)
+        return {len(side.value): side.complaint for side in sides.values()}
+
+    assert complaints() == {1: "", 2: ""}
+    register.put([seat(2, "Ann")], 40)
+    assert complaints() == {0: "it has less than 1 item", 1: ""}
+
+
+@pytest.mark.parametrize(
+    "more",
+    [{}, {"note": None}, {"buyer": "", "remark": ""}, {"note": 1, "_id": 7}],
+    ids=["missing field", "invalid field", "renamed field", "invalid and further field"],
+)
+def test_markers_hold_for_a_value_of_another_version_of_the_model(more):
+    fields = {"price": ATOMIC, "buyer": {}, "note": {"type": "string"}}
+    schema = {"properties": fields, "required": ["note"]}
     prices = money(1, "EUR"), money(5, "EUR"), money(1, "JPY")
     register = healed(*[{"price": price} | more for price in prices], schema=schema)
     assert (register.read()["price"], register.is_listed) == (prices[-1], True)
