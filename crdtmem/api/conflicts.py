@@ -22,6 +22,7 @@ from crdtmem.crdt.file_keys import is_blob_key, is_file_key
 from crdtmem.crdt.own_records import LEASES_LABEL, LEAVES
 from crdtmem.crdt.table_index import REQUEST_PREFIX, TASK_PREFIX
 from crdtmem.replica.read_results import Conflict
+from crdtmem.replica.store_values import LARGE
 from crdtmem.replica.tasks import SPACE_LABEL, current_record
 
 if TYPE_CHECKING:
@@ -39,8 +40,8 @@ def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
             continue
         if conflict.datatype == "multi_value" and "//" in conflict.key and _are_editions(conflict):
             continue
-        if conflict.key.startswith("//") and is_blob_key(conflict.key):
-            continue  # The key has the hash, so two regions have stored one content.
+        if LARGE in conflict.path[:1] or (conflict.key[:2] == "//" and is_blob_key(conflict.key)):
+            continue  # The name has the hash, so two regions have stored one content.
         if conflict.datatype != "register" or not (
             _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
         ):

@@ -164,6 +164,7 @@ def test_regions_that_change_and_delete_a_large_item_keep_it_whole(tmp_path: Pat
             assert b is not None
             assert a.value == {"text": _OTHER + "text", "other": _OTHER + "other"}
             assert b.value == {"text": _TEXT, "other": _OTHER, "n": 1}
+        assert not await here.ask(lambda held: held.space("store", *_DOCS).conflicts())
         for key in "ab":
             await stores[1].adelete(_DOCS, key)
         await joined(here, there)
