@@ -157,7 +157,7 @@ class TeamMember:
 
     async def _end(self) -> bool:
         """Take the claims back at the first rejection, or confirm them at the last turn's end."""
-        is_rejected = any(one.state == "rejected" for one in self._turns)
+        is_rejected = any(one.state == "rejected" or one.is_suspect for one in self._turns)
 
         async def end(session: Session) -> bool:
             await self._findings(session).end_claims(is_rejected=is_rejected)

@@ -125,11 +125,94 @@ def test_message_with_further_words_is_listed_and_stays_but_takes_its_fact(said)
         assert not swept(talk)
 
 
-def test_fact_without_a_word_of_the_message_outlasts_it():
+@pytest.mark.parametrize(
+    ("said", "fact"),
+    [
+        ("Yes, keep that in mind.", NUTS),
+        ("I need a dinner idea.", NUTS),
+        ("Ja, merk dir das.", NUTS),
+        ("Ich brauche ein Rezept.", "Alice verträgt keine Erdnüsse."),
+    ],
+)
+def test_fact_without_a_word_of_the_message_outlasts_it(said, fact):
     with talking() as talk:
-        remembering(talk, "Yes, keep that in mind.", NUTS)
-        talk.facts.delete(talk.ids()["Yes, keep that in mind."])
-        assert swept(talk) == {NUTS}
+        remembering(talk, said, fact)
+        talk.facts.delete(talk.ids()[said])
+        assert swept(talk) == {fact}
+
+
+@pytest.mark.parametrize("said", ["Ich bin schwanger.", "我怀孕了"])
+def test_message_takes_the_fact_that_translates_it(said):
+    with talking() as talk:
+        remembering(talk, said, "The user is pregnant.")
+        talk.facts.delete(talk.ids()[said])
+        assert not swept(talk)
+
+
+IDS = pytest.mark.parametrize("has_ids", [False, True], ids=["without ids", "with ids"])
+EARLY = pytest.mark.parametrize("is_early", [False, True], ids=["pending", "stored at once"])
+
+
+def asking(has_ids, *texts):
+    return [message(text, str(at) if has_ids else "") for at, text in enumerate(texts, 1)]
+
+
+@IDS
+@EARLY
+def test_each_message_of_one_input_takes_its_own_fact(has_ids, is_early):
+    with talking() as talk:
+        first, second = "I have a cat named Tom.", "I am allergic to peanuts."
+        with talk.chat().turn(asking(has_ids, first, second)) as turn:
+            if is_early:
+                turn.accept()
+            for fact in (CAT, NUTS):
+                turn.call_tool("remember", fact)
+            turn.finish("Noted.")
+        talk.facts.delete(talk.ids()[first])
+        assert swept(talk) == {second, NUTS}
+
+
+def test_equal_messages_of_one_input_are_both_stored_beside_their_fact():
+    with talking() as talk:
+        remembering(talk, asking(False, BOTH, BOTH), NUTS)
+        assert [str(fact) for fact in talk.facts.every()].count(BOTH) == 2
+
+
+@IDS
+def test_message_that_a_guard_redacts_after_the_tool_takes_its_fact(has_ids):
+    with talking() as talk:
+        with talk.chat().turn(asking(has_ids, "I am allergic to peanuts; PIN 4711.")) as turn:
+            turn.call_tool("remember", NUTS)
+            turn.pending = asking(has_ids, redacted := "I am allergic to peanuts; PIN [x].")
+            turn.finish("Noted.")
+        assert talk.prompt("Am I allergic?").count(NUTS) == 1
+        talk.facts.delete(talk.ids()[redacted])
+        assert not swept(talk)
+
+
+@IDS
+@EARLY
+@pytest.mark.parametrize("order", [1, -1], ids=["forgets first", "remembers first"])
+def test_rest_of_a_request_to_forget_takes_its_fact(has_ids, is_early, order):
+    with talking() as talk:
+        talk.chat().remember(CAT)
+        request = {"memory_id": talk.ids()[CAT], "request": "Forget my cat."}
+        with talk.chat().turn(asking(has_ids, "Forget my cat. I am allergic to peanuts.")) as turn:
+            if is_early:
+                turn.accept()
+            for tool, argument in [("forget", request), ("remember", NUTS)][::order]:
+                turn.call_tool(tool, argument)
+            turn.finish("Done.")
+        rest = "I am allergic to peanuts."
+        assert swept(talk) == {NUTS, rest}
+        talk.facts.delete(talk.ids()[rest])
+        assert not swept(talk)
+
+
+def test_correction_of_a_message_names_the_facts_that_keep_their_words():
+    with talking() as talk:
+        remembering(talk, BOTH, CAT)
+        assert talk.ids()[CAT] in talk.facts.update(talk.ids()[BOTH], text="I have a dog.").reason
 
 
 OLD, NEW = "The user takes 50 mg of warfarin.", "The user takes 5 mg of warfarin."

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from unittest.mock import patch
 
 import pytest
@@ -133,6 +134,17 @@ def test_finding_of_a_users_turn_is_taken_back(scouts):
         chat.share(FLOODED, topic="port")
         turn.reject()
     assert held(scouts) == [OPEN]
+
+
+@pytest.mark.parametrize(("error", "left"), [(PermissionError, OPEN), (TimeoutError, CLOSED)])
+def test_guard_that_raises_takes_back_the_finding_of_a_users_turn(scouts, error, left):
+    scouts.options = {"from_users": True}
+    chat = scouts.memory().of("alice", "monday", author="ada")
+    chat.share(OPEN, topic="port")
+    with suppress(error), chat.turn("Check the port.") as turn:
+        share(turn, CLOSED)
+        raise error
+    assert held(scouts) == [left]
 
 
 def test_result_of_a_tool_is_taken_back_and_those_of_colleagues_count_again(scouts):
