@@ -104,6 +104,9 @@ POLICIES = st.sampled_from(
 def _transaction(drawn: Any, vector: VersionVector, *, is_gathered: bool = False) -> Transaction:
     """Return a transaction; of the drawn dots it observed those that a vector covers."""
     steps, identity, trust = drawn
+    # A retry has the trust of its first attempt. Else a node would remove a copy between two
+    # single flights, and the later transaction would get other dots than in a shared flight.
+    trust = trust if identity is None else int(identity) % 2
     transaction = Transaction(author="ada", trust=trust, operation_id=identity)
     if is_gathered:
         transaction.run_results = []
