@@ -72,6 +72,8 @@ class Released(Door):
     def answer(self, call: Call) -> Answer:
         if self.cluster.has_groups and "user" in parts_of(call).scopes:
             raise NotOffered  # The release reads only the named space, as the changelog says.
+        if parts_of(call).by.get("about") and parts_of(call).datatype in ("counter", "g_counter"):
+            raise NotOffered  # The release drops the mark before it sends, as the changelog says.
         answer = self.client.ask(self.socket, call)
         if isinstance(answer, Refusal):
             return Answer(answer)

@@ -222,7 +222,8 @@ def edit_document(step: Step) -> None:
         refused = MEMORY.session(about="a stranger").space(*step.labels).document(place.key)
         step.refused(refused.append_text("notes", "x"), "invalid_value")
         step.person = ""
-    document, words = step.marked.document(place.key), f"{step.text('document')} ü🚆 "
+    # Each edit has its own line, since replacing a word also replaces the blank before it.
+    document, words = step.marked.document(place.key), f"{step.text('document')} ü🚆\n"
     end = len(str(notes))
     match step.one_of("edit", "update", "characters"):
         case "edit":
