@@ -89,6 +89,9 @@ def _known(released: Any, present: Any) -> Any:
     if type(released) is dict and type(present) is dict:
         if CLASS not in released:
             return {name: _known(released.get(name), one) for name, one in present.items()}
+        if type(released.get("instruction")) is list and present.get("instruction"):
+            # In the hits of a search the release has a list here, also with a node of its own.
+            present["instruction"] = [*present["instruction"]]
         return {name: _known(released[name], present.get(name)) for name in released}
     if type(present) in (list, tuple) and type(released) in (list, tuple):
         if len(present) == len(released):
