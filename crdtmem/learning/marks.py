@@ -10,10 +10,11 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, Final, Self
+from typing import Any, Self
 
 from crdtmem.api.facts import Fact, Facts
 from crdtmem.api.facts.fact import Claim
+from crdtmem.api.facts.orphans import latest_marks, versions_of
 from crdtmem.api.facts.verdicts import withdrawals
 from crdtmem.crdt.datatypes.fact import claim_digest
 from crdtmem.crdt.facts.fact_ids import citation
@@ -24,8 +25,6 @@ from crdtmem.crdt.subjects import with_persons
 from crdtmem.crdt.version_vector import Context
 from crdtmem.errors import InvalidToken
 from crdtmem.replica.transaction import Operation, Options
-
-_MOST_VERSIONS: Final = 1_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,11 +107,8 @@ async def _passing_replacements_on(facts: Facts, fact: Fact, doubled: list[int])
 
 async def keep_one_answer(facts: Facts, turn: Fact) -> None:
     """Leave the best of a turn's concurrent marks with its claims, by one commit at most."""
-    history = await facts.history(turn.id, limit=_MOST_VERSIONS)
-    versions = [one for one in history.versions if one.field == f"metadata:{LEARNED}"]
-    ended = {dot for one in versions for dot in one.superseded or ()}
-    values = [one.value for one in versions if not one.removed and one.dot not in ended]
-    if len(values) < 2 or history.cursor is not None:
+    values = latest_marks(await versions_of(facts, turn.id))
+    if len(values) < 2:
         return
     *others, best = map(Mark.of, sorted(values, key=_rank))
     steps: list[Operation] = []
