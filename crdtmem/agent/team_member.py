@@ -21,7 +21,7 @@ from crdtmem.agent.open_turns import calling_turn
 from crdtmem.agent.participant import Participant
 from crdtmem.agent.team_state import UNNAMED, no_team
 from crdtmem.agent.team_tools import SEARCH, SETTLE, SHARE, TEAM_TOOLS
-from crdtmem.agent.tool_writes import TentativeWrite, ToolWrites, uncancelled
+from crdtmem.agent.tool_writes import ToolWrites, uncancelled
 from crdtmem.api.facts import Assembled
 from crdtmem.api.facts.messages import ASSISTANT, USER, Message
 from crdtmem.api.facts.prompts.dialogue import MAJOR, Dialogue
@@ -148,7 +148,7 @@ class TeamMember:
                 return await speaker.ask(write, None)
             finally:
                 for writes in self._turns:
-                    speaker.parts.turns.unsettled.add(writes, TentativeWrite(self._end, self._end))
+                    speaker.parts.turns.unsettled.add(writes, self._end)
                     if writes.state != "tentative":
                         await writes.try_to_end()  # The turn has ended meanwhile.
 
@@ -157,7 +157,7 @@ class TeamMember:
 
     async def _end(self) -> bool:
         """Take the claims back at the first rejection, or confirm them at the last turn's end."""
-        is_rejected = any(one.state == "rejected" or one.is_suspect for one in self._turns)
+        is_rejected = any(one.is_dropped for one in self._turns)
 
         async def end(session: Session) -> bool:
             await self._findings(session).end_claims(is_rejected=is_rejected)
