@@ -116,11 +116,9 @@ async def places_of_user(
 
     ``facts`` are those of the named space. ``spread`` gives a new user a group in any case. For a
     user with facts in both places, the group is first with ``spread`` or among shards, and else the
-    place with more of them.
+    place with more of them. A given ``layout`` is one that tells no ``common_place``.
     """
     backend, space = facts._backend, facts._space
-    if layout is not None and (place := common_place(space, user, layout, spread=spread)):
-        return [place]
     group, is_apart = group_of(space, user), await is_divided(backend, space)
 
     count = partial(count_in, facts, user)
