@@ -10,8 +10,8 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from crdtmem.api.facts import Fact, Facts
-from crdtmem.crdt.facts.fact_ids import cited_facts
-from crdtmem.crdt.facts.turns import LEARNED, learned_key, listed_in
+from crdtmem.api.facts.linked import cited_ids, held, learned_ids
+from crdtmem.crdt.facts.turns import LEARNED, learned_key
 from crdtmem.learning.marks import Mark
 from crdtmem.learning.old_forms import is_corrected_since_commit
 from crdtmem.learning.turns import was_stored
@@ -26,8 +26,8 @@ class OwnFacts(NamedTuple):
 
 async def intact_facts(facts: Facts, turn: Fact) -> OwnFacts | None:
     """Return a turn's facts; ``None`` if the turn or one of them is gone, ended or corrected."""
-    ids = listed_in(turn.metadata.get(LEARNED), "facts")
-    own = [fact for name in ids if (fact := await facts.get(name))]
+    ids = learned_ids(turn)
+    own = await held(facts, ids)
     if len(own) < len(ids) or any(map(has_end, (turn, *own))):
         return None
     corrected = {fact.id: await is_corrected(facts, fact, turn) for fact in own}
@@ -45,9 +45,9 @@ def has_end(fact: Fact) -> bool:
 
 async def turn_of(facts: Facts, fact: Fact) -> Fact | None:
     """Return the turn whose mark lists a fact."""
-    for name in cited_facts(fact.evidence)[:1]:
+    for name in cited_ids(fact)[:1]:
         turn = await facts._without_verdicts(name)
-        if turn is not None and fact.id in listed_in(turn.metadata.get(LEARNED), "facts"):
+        if turn is not None and fact.id in learned_ids(turn):
             return turn
     return None
 
