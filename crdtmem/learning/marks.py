@@ -127,7 +127,7 @@ async def keep_one_answer(facts: Facts, turn: Fact) -> None:
             steps[:0] = withdrawals(facts._space, [fact])
         if doubled:
             steps[:0] = await _passing_replacements_on(facts, fact, doubled)
-            steps.append(facts._operation(fact_id, "delete", options=Options(frozenset(doubled))))
+            steps.append(facts._removal(fact, doubled))
     if Mark.of(turn.metadata.get(LEARNED)) != best:
         steps.append(facts._labelling(turn.id, {LEARNED: max(values, key=_rank)}))
     if steps:
