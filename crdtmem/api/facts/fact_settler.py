@@ -55,7 +55,7 @@ class _Facts(Protocol):
 
     async def _resolve(self, *arguments: Any, **options: Any) -> object: ...
 
-    def _operation(self, identity: str, name: str, /, *, options: Options) -> Operation: ...
+    def _removal(self, fact: Fact, dots: Iterable[int], /) -> Operation: ...
 
     async def _apply(self, operation: Operation, /) -> object: ...
 
@@ -221,8 +221,7 @@ class FactSettler(Settler[str, Fact]):
 
     async def _keep_only(self, contest: Contest[Fact], kept: list[EntryView]) -> None:
         if dots := self._removable(contest.sides, kept):
-            removal = self._facts._operation(contest.conflict.id, "delete", options=Options(dots))
-            await self._facts._apply(removal)
+            await self._facts._apply(self._facts._removal(contest.conflict, dots))
 
 
 def _content(side: EntryView) -> bytes:
