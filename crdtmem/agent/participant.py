@@ -21,6 +21,7 @@ from crdtmem.api.facts.messages import ASSISTANT, USER, Message, dated
 from crdtmem.api.facts.prompts.dialogue import as_question
 from crdtmem.api.facts.two_places import facts_in
 from crdtmem.api.session import Session
+from crdtmem.api.shards.tenants import concerning
 from crdtmem.common.callbacks import call_off_memory_loop
 from crdtmem.crdt.batch import SpaceName
 from crdtmem.crdt.version_vector import Context
@@ -140,6 +141,11 @@ class Participant:
     ) -> T:
         """Do as ``change_facts``, with the facts of all ``places``."""
         return await self.author.write(session, lambda writer: change(self.all_facts(writer)))
+
+    async def joined(self, session: Session) -> Context:
+        """Return the present context of the shards with the ``spaces``."""
+        with concerning(self.spaces):
+            return await session._backend.joined()
 
     def fenced(self, session: Session, began: Context | None) -> Session:
         """Return a session whose writes fail if the user was erased after a turn ``began``."""
