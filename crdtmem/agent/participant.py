@@ -125,7 +125,7 @@ class Participant:
 
     def requests(self, session: Session) -> ForgetRequests:
         """Return this conversation's requests to forget."""
-        return ForgetRequests(session, self.space, self.scopes)
+        return ForgetRequests(self.own_facts(session))
 
     async def change_facts[T](
         self,
