@@ -84,8 +84,6 @@ class _Trial:
 class _Attempt:
     """The extractor of one attempt at a turn, which notes the outcome of its calls."""
 
-    _changes_no_fact = True
-
     def __init__(
         self, extractor: Extractor, note_call: Callable[[], None], *, is_last: bool
     ) -> None:

@@ -41,7 +41,6 @@ from crdtmem.learning.extractor import (
     Answers,
     Extractor,
     extract_many_of,
-    lent_to,
 )
 from crdtmem.learning.known_facts import SEARCHED_FACTS, FactSearch
 from crdtmem.learning.own_turns import FreeSlot
@@ -196,7 +195,6 @@ class TurnFacts:
     ) -> Answers:
         self._count_call()
         self._fence.note_shown(said, [f for f in (*before, *known) if f.id not in self._elsewhere])
-        known = lent_to(self._extractor, known, said[0])
         if len(said) == 1 or (extract_many := extract_many_of(self._extractor)) is None:
             return [await self._extractor.extract(said[0], before, known)]
         answers, turns = await extract_many(said, before, known), len(of_user(said))
