@@ -12,7 +12,7 @@ from typing import NamedTuple
 from crdtmem.api.facts.cuts import Cut, cut_of
 from crdtmem.api.facts.fact import Fact
 from crdtmem.api.facts.holes import Hole, holes_of
-from crdtmem.api.facts.linked import cited_ids, held, highest_trust, is_learned
+from crdtmem.api.facts.linked import cited_ids, existing, highest_trust, is_learned
 from crdtmem.api.facts.origins import asked_ids, origin_ids
 from crdtmem.api.facts.orphans import deletions_of
 from crdtmem.api.facts.reader import FactsRead
@@ -29,7 +29,7 @@ class Outcome(NamedTuple):
 async def judge_rescued(facts: FactsRead, fact: Fact) -> Outcome:
     """Return whether a rescued memory goes or is cut, for the deletions that left no marker."""
     named = origin_ids(fact)
-    absent = named - {one.id for one in await held(facts, sorted(named))}
+    absent = named - await existing(facts, named)
     unknown = {name for name in sorted(absent) if not await deletions_of(facts, name)}
     holes, own, now_us = holes_of(facts, fact.scopes), Hole.of(fact), facts._backend.now_us()
 
