@@ -250,7 +250,11 @@ class Conversation:
                 await facts.delete(fact.id)
 
         if speaker.user and isinstance(memory_id, str) and memory_id.strip():
-            await speaker.ask(partial(speaker.change_all_facts, change=delete), None, Look.FRESH)
+            await speaker.ask(
+                lambda session: speaker.change_facts(session, delete, *speaker.places),
+                None,
+                Look.FRESH,
+            )
 
     async def ashare(
         self, text: str, *, topic: str = "", evidence: Iterable[str] = (), ttl_ms: int | None = None

@@ -128,19 +128,12 @@ class Participant:
         return ForgetRequests(self.own_facts(session))
 
     async def change_facts[T](
-        self,
-        session: Session,
-        change: Callable[[Facts], Awaitable[T]],
-        place: SpaceName | None = None,
+        self, session: Session, change: Callable[[Facts], Awaitable[T]], *places: SpaceName
     ) -> T:
-        """Call a function with the user's facts, which it changes as this agent."""
-        return await self.author.write(session, lambda writer: change(self.facts(writer, place)))
-
-    async def change_all_facts[T](
-        self, session: Session, change: Callable[[Facts], Awaitable[T]]
-    ) -> T:
-        """Do as ``change_facts``, with the facts of all ``places``."""
-        return await self.author.write(session, lambda writer: change(self.all_facts(writer)))
+        """Call a function that changes as this agent the user's facts, by default in ``space``."""
+        return await self.author.write(
+            session, lambda writer: change(facts_in(self.facts(writer), places or [self.space]))
+        )
 
     async def joined(self, session: Session) -> Context:
         """Return the present context of the shards with the ``spaces``."""
