@@ -275,6 +275,23 @@ def test_full_node_keeps_the_notes_of_a_forget(tmp_path: Path) -> None:
     play(tmp_path, scene, "hashed")
 
 
+@pytest.mark.parametrize("way", ["conversation", "id", "tool"])
+def test_full_node_deletes_messages_once_its_reserve_is_used_up(tmp_path: Path, way: str) -> None:
+    async def scene(node: Node, client: Any) -> None:
+        facts = client.space("memories").facts.of(user="ada", session="may")
+        async with AgentMemory(client, timeout_ms=120_000) as agent:
+            await (chat := agent.of("ada", "may")).astore([("user", "a"), ("assistant", "A")])
+            (question,) = await facts.get_all(where={"source": "turn:user"})
+            fill(node, reserve_bytes=0)
+            if way == "tool":
+                assert (await chat.acall_tool("forget", question.id)).startswith("Forgotten.")
+            else:
+                await (facts.delete(question.id) if way == "id" else facts.delete_all())
+        assert not await facts.count()
+
+    play(tmp_path, scene, "hashed")
+
+
 def test_full_node_lets_workers_change_tasks(tmp_path: Path) -> None:
     async def scene(node: Node, client: Any) -> None:
         tasks = client.space("team").tasks
