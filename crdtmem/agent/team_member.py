@@ -207,7 +207,9 @@ class TeamMember:
         if tool not in self._team.learn_from or tool in TEAM_TOOLS:
             return
         if not self._may_write:
-            self._state.warn_of_private_result(tool)
+            self._speaker.parts.link.warn_once(
+                "results of %s in a user's turn are shared only with from_users=True", tool
+            )
             return
         call = await self._kept(call_text(tool, arguments))
         text = await self._kept(value_text(result))

@@ -7,7 +7,6 @@ last. The latter are kept to name them in a correction, a settlement or the reco
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -24,8 +23,6 @@ from crdtmem.errors import InvalidValue
 from crdtmem.teams.prompts import Shown, TeamPrompt
 from crdtmem.teams.team import Team
 from crdtmem.teams.topic_reader import TopicCache
-
-_log = logging.getLogger("crdtmem.team")
 
 UNNAMED: Final = "agent"
 """The default ``author`` of an ``AgentMemory``, which stands for that of a session or API key."""
@@ -62,7 +59,6 @@ class TeamState:
         self._own = SharedCache[_Key, tuple[bytes, ...]](_MOST_CONVERSATIONS)
         self._own_of_unnamed = WeakKeyDictionary[object, tuple[bytes, ...]]()
         self.topics = TopicCache(_MOST_TOPICS)
-        self._has_warned = False
         self._arbiter: asyncio.Task[None] | None = None
         self._arbiter_memory: object = None
 
@@ -106,14 +102,6 @@ class TeamState:
             return None
         facts = {(fact.id, fact.observed): fact for fact in (*prompt.facts, *searched)}
         return replace(prompt, facts=[*facts.values()])
-
-    def warn_of_private_result(self, tool: str) -> None:
-        """Log the first result that ``learn_from`` asks for and that a user's privacy keeps out."""
-        if not self._has_warned:
-            self._has_warned = True
-            _log.warning(
-                "results of %s in a user's turn are shared only with from_users=True", tool
-            )
 
     def start_arbiter(self, memory: object, run: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Start the arbiter on the loop of a memory, and anew after a failover to another."""
