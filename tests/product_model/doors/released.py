@@ -88,6 +88,8 @@ def _known(released: Any, present: Any) -> Any:
     present = plain(present)
     if type(released) is dict and type(present) is dict:
         if CLASS not in released:
+            if "dot" in released and "parts" not in released:
+                present.pop("parts", None)  # The release builds the sides of a file's conflict.
             return {name: _known(released.get(name), one) for name, one in present.items()}
         if type(released.get("instruction")) is list and present.get("instruction"):
             # In the hits of a search the release has a list here, also with a node of its own.
