@@ -18,7 +18,7 @@ from crdtmem.crdt.subjects import with_persons
 from crdtmem.replica.transaction import Operation, Options
 
 
-def options_of_notes(about: Iterable[str], lifetime_us: int | None = None) -> Options:
+def options_of_notes(about: Sequence[str], lifetime_us: int | None = None) -> Options:
     """Return the options of a write of notes. Its lifetime does not prolong earlier notes."""
     ttl_ms = None if lifetime_us is None else lifetime_us // 1_000
     return Options(ttl_ms=ttl_ms, renews=False, metadata=with_persons({}, about))
