@@ -130,6 +130,8 @@ def test_message_with_further_words_is_listed_and_stays_but_takes_its_fact(said)
     [
         ("Yes, keep that in mind.", NUTS),
         ("I need a dinner idea.", NUTS),
+        ("Check order 482913.", NUTS),
+        ("That works for me today.", NUTS),
         ("Ja, merk dir das.", NUTS),
         ("Ich brauche ein Rezept.", "Alice verträgt keine Erdnüsse."),
     ],
