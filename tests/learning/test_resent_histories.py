@@ -133,3 +133,10 @@ def test_deleted_conversation_takes_new_messages_under_its_name(chat):
     chat.facts.delete_all()
     chat.store("x X y Y")
     chat.holds("x X y Y")
+
+
+def test_input_after_a_deleted_conversation_keeps_words_that_it_had_long_ago(chat):
+    chat.store("yes A b B c C d D")
+    chat.facts.delete_all()
+    chat.own.after("X", chat.own.before(chat.said("yes x")))
+    assert sorted(map(str, chat.facts.every())) == ["X", "x", "yes"]
