@@ -40,8 +40,12 @@ def open_conflicts(conflicts: Iterable[Conflict]) -> Iterator[Conflict]:
             continue
         if conflict.datatype == "multi_value" and "//" in conflict.key and _are_editions(conflict):
             continue
-        if LARGE in conflict.path[:1] or (conflict.key[:2] == "//" and is_blob_key(conflict.key)):
-            continue  # The name has the hash, so two regions have stored one content.
+        if conflict.key.startswith("//") and is_blob_key(conflict.key):
+            continue  # The key has the hash, so two regions have stored one content.
+        if LARGE in conflict.path[:1] and all(
+            sibling["value"] == conflict.value for sibling in conflict.siblings
+        ):
+            continue  # Each put of a large item writes its unchanged parts again.
         if conflict.datatype != "register" or not (
             _is_of_queue(conflict) or ("//" in conflict.key and _merged(conflict))
         ):
